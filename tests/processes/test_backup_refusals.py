@@ -117,3 +117,21 @@ def test_a_member_without_the_key_stores_nothing_even_as_the_leader(tmp_path):
         a.stop()
         b.stop()
     assert {path.read_bytes()[: len(AGE_HEADER)] for path in stored_files(tmp_path)} == {AGE_HEADER}
+
+
+def test_a_member_that_sees_another_directory_is_reported_until_it_has_the_mount(tmp_path):
+    def conditions():
+        try:
+            return a.manage("raft", "status", "--json")
+        except RaftlogError as error:  # the exit code is 3
+            return str(error)
+
+    mount = tmp_path / "mount-of-b"
+    with new_cluster(tmp_path, 2, BACKUP_STORAGE="backups") as cluster:
+        a, b = cluster
+        b.environment["TEST_BACKUPS"] = str(mount)
+        cluster.begin("--run-syncdb")
+        a.manage(*TO_STORAGE)
+        wait_until(lambda: "b lacks files that a can see" in conditions(), "b has compared the storages")
+        mount.symlink_to(tmp_path / "backups")
+        wait_until(lambda: "b lacks files that a can see" not in conditions(), "b has found the backup")

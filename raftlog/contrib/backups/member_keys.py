@@ -4,6 +4,7 @@ The keys often come from a service's environment, which a shell or one host's se
 marker in the data directory, where encryption.py finds it even while the nodes that have the keys are down.
 """
 
+import contextlib
 import threading
 from collections.abc import Callable, Collection
 from pathlib import Path
@@ -47,7 +48,7 @@ class MemberKeys(Component):
         super().start()
         if self._fingerprints:
             mark(self._data_dir, ENCRYPTED_BACKUPS)
-        elif not self._peers():
+        elif not self.peers():
             self.refresh()
 
     def status(self) -> dict[str, Any]:
@@ -59,12 +60,13 @@ class MemberKeys(Component):
             if self._fingerprints:
                 _set_marker(self._data_dir)
             else:
-                _update_marker(self._data_dir, self._peers(), self._keys_of)
+                _update_marker(self._data_dir, self.peers(), self._keys_of)
 
     def _keys_of(self, peer: str) -> list[str]:
         return _keys_in(self._send(peer, GetStatus()))
 
-    def _peers(self) -> list[str]:
+    def peers(self) -> list[str]:
+        """Return the IDs of the other members."""
         with self._state.monitor:
             return [node_id for node_id in self._state.raft.configuration.servers if node_id != self._node_id]
 
@@ -77,7 +79,9 @@ def _keys_in(status: NodeStatus) -> list[str]:
 
 
 def _set_marker(data_dir: Path) -> None:
-    (data_dir / ENCRYPTED_BACKUPS).touch()  # mark() would ignore a failure
+    """Create the marker. Unlike mark(), this raises OSError."""
+    with contextlib.suppress(FileExistsError):  # it may be root's, whose times the node cannot update
+        (data_dir / ENCRYPTED_BACKUPS).touch(exist_ok=False)
 
 
 def _update_marker(data_dir: Path, members: Collection[str], keys_of: Callable[[str], list[str]]) -> None:

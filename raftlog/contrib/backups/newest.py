@@ -1,6 +1,7 @@
 """Tracks the cluster's newest backup in BACKUP_STORAGE, whoever made it, and what else a restore would find there.
 
-A thread lists the storage, and the status only repeats its last result, so a slow storage delays nothing.
+A thread lists the storage, and the status only repeats its last result, so a slow storage delays nothing. The same
+thread compares each listing with those of the other members.
 """
 
 from contextlib import closing
@@ -12,15 +13,14 @@ from django.db import Error as DatabaseError
 from raftlog.apply.metadata.former_clusters import Origin
 from raftlog.conf import Settings
 from raftlog.contrib.backups.report import PART, LastBackup
+from raftlog.contrib.backups.requests import ListBackups
 from raftlog.contrib.backups.storage import BackupStorage
+from raftlog.contrib.backups.storage_comparison import RECHECK_INTERVAL, Contents, StorageComparison
 from raftlog.contrib.backups.store import BackupStore, Listing, stores_of
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.inspection.committed_log import CommittedLog
 from raftlog.operations.recovery.cluster_ids import database_origin
 from raftlog.raft.server.component import Component
-from raftlog.raft.server.node_request import (
-    NodeRequest,
-)
 from raftlog.raft.server.threads import OnDeath, SetStatus
 from raftlog.utils import clock
 
@@ -29,17 +29,16 @@ UNFORMED_INTERVAL: Final = 0.5  # seconds between checks for whether the cluster
 SEARCH_INTERVAL: Final = 6 * 3600.0  # seconds between searches for other clusters, for which Azure lists every file
 
 
-class ListBackups(NodeRequest[None], frozen=True, tag="list_backups"):
-    """Make the node list the storage now, so that its status shows a backup that another process has made."""
-
-
 class NewestBackup(Component):
     """The fields need no lock because each update is a single assignment."""
 
-    def __init__(self, settings: Settings, log: CommittedLog, on_death: OnDeath) -> None:
+    def __init__(
+        self, settings: Settings, log: CommittedLog, on_death: OnDeath, comparison: StorageComparison | None = None
+    ) -> None:
         super().__init__(settings.node_id, on_death)
         self._settings = settings
         self._log = log
+        self._comparison = comparison
         self._listing: Listing | None = None  # a failed attempt leaves it unchanged
         self._error = ""
         self._origin: Origin | None = None
@@ -49,10 +48,10 @@ class NewestBackup(Component):
 
     def status(self) -> dict[str, Any]:
         listing = self._listing
-        snapshots = listing.snapshots if listing else []
+        contents = _contents_of(listing)
         error = "an unexpected error; see the node's log" if self._thread.name in self.failures else self._error
         last_backup = LastBackup(
-            made_at=max((each.made_at.timestamp() for each in snapshots), default=0.0),
+            made_at=contents.made_at,
             error=error or ("" if listing else "the storage has not been listed yet"),
             cannot_list=bool(error or self.overdue()),
             storage=self._settings.backup_storage,
@@ -60,6 +59,8 @@ class NewestBackup(Component):
             has_gap=bool(listing and listing.has_open_gap),
             other_clusters=sorted(self._others),
             unrestored_clusters=self._unrestored_clusters(),
+            last_index=contents.last_index,
+            lacks_files_of=self._comparison.lacks_files_of if self._comparison else [],
         )
         return {"parts": {PART: {"last_backup": last_backup}}}
 
@@ -80,9 +81,10 @@ class NewestBackup(Component):
 
     def note(self, listing: Listing) -> None:
         """Record a listing, which another thread may have made."""
-        if self._error:
-            self.wake()  # the storage answers again
-        self._listing = listing
+        previous, self._listing = self._listing, listing
+        # The storage answers again, has a new backup, or has been replaced.
+        if self._error or _contents_of(listing).made_at != _contents_of(previous).made_at:
+            self.wake()
 
     def join(self, timeout: float) -> list[str]:
         """Don't wait, because the storage may hang. The thread no longer reads the log."""
@@ -93,13 +95,24 @@ class NewestBackup(Component):
             while not self.stopping.is_set():
                 if cluster_id := self._log.state().cluster_id:
                     set_status("listing the backups")
-                    try:
-                        self._list(BackupStore(storage, self._settings.cluster, cluster_id))
-                        self._error = ""
-                    except (RaftlogError, OSError, DatabaseError) as error:
-                        self._error = str(error)
+                    self._list_and_compare(BackupStore(storage, self._settings.cluster, cluster_id))
                 set_status("waiting to list the backups")
-                self.wait_for_work(INTERVAL if self._origin or self._error else UNFORMED_INTERVAL)
+                self.wait_for_work(self._interval())
+
+    def _interval(self) -> float:
+        if not (self._origin or self._error):
+            return UNFORMED_INTERVAL
+        return RECHECK_INTERVAL if self._comparison and self._comparison.needs_recheck else INTERVAL
+
+    def _list_and_compare(self, store: BackupStore) -> None:
+        began_at = clock.monotonic()
+        try:
+            self._list(store)
+            self._error = ""
+        except (RaftlogError, OSError, DatabaseError) as error:
+            self._error = str(error)
+        if self._comparison and self._origin and not self.stopping.is_set():
+            self._comparison.compare(_contents_of(None if self._error else self._listing), began_at)
 
     def _list(self, store: BackupStore) -> None:
         self._origin = self._origin or database_origin(self._settings, store.cluster_id)
@@ -116,3 +129,9 @@ class NewestBackup(Component):
         self._others = {cluster_id: listing for cluster_id, listing in listings.items() if listing.last}
         if must_search:
             self._searched_at = now
+
+
+def _contents_of(listing: Listing | None) -> Contents:
+    if listing is None or listing.last is None:
+        return Contents(0.0, 0)
+    return Contents(max((each.made_at.timestamp() for each in listing.snapshots), default=0.0), listing.last.index)

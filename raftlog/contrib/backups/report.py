@@ -27,6 +27,8 @@ class LastBackup(Struct, kw_only=True):
     has_gap: bool = False
     other_clusters: list[str] = []
     unrestored_clusters: list[str] = []
+    last_index: int = 0  # of the newest entry in a backup or in the archive
+    lacks_files_of: list[str] = []  # the members that find newer files than this node (rule: one storage)
 
 
 class BackupStatus(Struct, kw_only=True):

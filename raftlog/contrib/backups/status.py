@@ -33,6 +33,15 @@ CONDITIONS: Final = {
         is_up=True,
         compares_members=True,
     ),
+    "backup_storages_differ": Condition(
+        "The members see different backup storages, so a restore may lack writes: {detail}.",
+        "Give every host the same STORAGES, and mount the same directory on each. A leader that lacks the mount has "
+        "the newest files on its own disk, so check all hosts with `manage.py raft backup --storage NAME --list`. "
+        "Then make a new backup.",
+        is_up=True,
+        exit_code=JOB_FAILING,
+        compares_members=True,
+    ),
     "archive_gap": Condition(
         "The archive lacks some entries after the newest backup, so nothing later can be restored.",
         "Make a new backup:",
@@ -61,6 +70,7 @@ def conditions(report: ClusterReport, settings: Settings) -> Iterator[Found]:
     if report.runs_in_clients and has_schedule:
         yield describe("backups_stopped", member=report.here)
     yield from _of_backups(report)
+    yield from _of_backup_storages(report)
     yield from _of_backup_keys(report)
 
 
@@ -83,6 +93,18 @@ def _of_backups(report: ClusterReport) -> Iterator[Found]:
         yield describe("several_histories", member=member, detail=stored.storage)
     if stored.unrestored_clusters:
         yield describe("founded_empty", detail=", ".join(stored.unrestored_clusters))
+
+
+def _of_backup_storages(report: ClusterReport) -> Iterator[Found]:
+    """Collect what each member has found by comparing its storage with the others' (rule: one storage)."""
+    details = []
+    for row in report.members:
+        found = backup_status(row).last_backup
+        if found and found.lacks_files_of and row.logged_address and row.cluster_id == report.cluster_id:
+            problem = "cannot list the files" if found.cannot_list else "lacks files"
+            details.append(f"{row.node_id} {problem} that {' and '.join(found.lacks_files_of)} can see")
+    if details:
+        yield describe("backup_storages_differ", detail="; ".join(details))
 
 
 def _of_backup_keys(report: ClusterReport) -> Iterator[Found]:

@@ -12,7 +12,8 @@ from raftlog.apply.metadata.former_clusters import Origin
 from raftlog.conf import load_settings
 from raftlog.contrib.backups import archiver
 from raftlog.contrib.backups import newest as module
-from raftlog.contrib.backups.newest import ListBackups, NewestBackup
+from raftlog.contrib.backups.newest import NewestBackup
+from raftlog.contrib.backups.requests import ListBackups
 from raftlog.contrib.backups.store import BackupStore
 from raftlog.contrib.backups.summary import summary
 from raftlog.operations.status.dates import date_sentences, first_expiry

@@ -66,7 +66,7 @@ from raftlog.contrib.backups.make import (
 )
 from raftlog.contrib.backups.member_keys import compare_keys_with_node
 from raftlog.contrib.backups.names import StoredFile
-from raftlog.contrib.backups.newest import ListBackups
+from raftlog.contrib.backups.requests import ListBackups
 from raftlog.contrib.backups.storage import BackupStorage
 from raftlog.management.confirm import add_noinput_argument, confirm
 from raftlog.management.output import Output, table, utc
