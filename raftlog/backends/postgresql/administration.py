@@ -21,6 +21,7 @@ from raftlog.backends.postgresql.schema.roles import problems_of_this_host
 from raftlog.backends.postgresql.snapshot import extension_tables, privileges
 from raftlog.backends.postgresql.snapshot.database import OBJECTS_WITHOUT_SCHEMA, dump
 from raftlog.backends.postgresql.sql.rewriting import restore_definitions
+from raftlog.raft.log.access import make_directories
 from raftlog.snapshots.file import rename_durably
 from raftlog.snapshots.progress import Progress, ignore_progress
 from raftlog.sql.files import load_sql
@@ -175,7 +176,7 @@ class DatabaseAdministration(Administration):
         """Dump the database into a file beside the data directory, and return the file's path."""
         name = Path(str(self.connection.settings_dict["NAME"])).name
         target = data_dir.absolute().with_name(f"{name}.before-{stamp}.dump")
-        target.parent.mkdir(parents=True, exist_ok=True)
+        make_directories(target.parent)
         part = target.with_suffix(".part")  # an interrupted dump must not look like a complete one
         try:
             dump(self.alias, part, on_progress)

@@ -3,6 +3,7 @@
 This code runs on a subcommand's main thread, or on one of the threads in schedule.py.
 """
 
+import os
 from collections.abc import Callable
 from contextlib import ExitStack, closing
 from pathlib import Path
@@ -28,7 +29,9 @@ from raftlog.operations.ask import send
 from raftlog.operations.inspection.committed_log import ContainsEntry, LogPosition
 from raftlog.operations.inspection.requests import DescribeEntry
 from raftlog.operations.recovery.cluster_ids import database_origin, own_cluster_id
+from raftlog.operations.recovery.empty import now_stamp, path_aside, rename_aside
 from raftlog.raft.consensus.log_base import LogBase
+from raftlog.raft.log.access import make_directories
 from raftlog.raft.log.filesystem import RealFileSystem
 from raftlog.raft.log.large_files import remove_in_steps
 from raftlog.raft.log.raft_log import load_raft_log, with_stored_time
@@ -117,8 +120,7 @@ def back_up_to_storage(
     """
     refuse_unencrypted(settings)  # the storage would only refuse after the snapshot has been made
     store = _own_store(settings, storage)
-    directory = settings.data_dir / OUTGOING
-    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    directory = _outgoing_directory(settings)
     release = _lock(directory, lock_timeout)
     path = directory / "snapshot-new"
     with ExitStack() as stack:
@@ -141,6 +143,16 @@ def back_up_to_storage(
     newest = listing.snapshots[-1].last
     is_own = newest == stored.last or contains(newest)  # otherwise, the backup of a copy could displace this one
     return StoredBackup(header, stored.name, prune(store, listing, keep) if keep and is_own else [], listing)
+
+
+def _outgoing_directory(settings: Settings) -> Path:
+    """Return OUTGOING, after creating it so that the node can use it (rule: files of root). Raises OSError."""
+    directory = settings.data_dir / OUTGOING
+    if directory.exists() and not os.access(directory, os.W_OK):
+        # It belongs to another user, so it cannot be emptied, but nothing in it is needed.
+        rename_aside(directory, path_aside(directory, now_stamp()))
+    make_directories(directory, 0o700)
+    return directory
 
 
 def _lock(directory: Path, timeout: float) -> Callable[[], None]:

@@ -24,6 +24,7 @@ from raftlog.apply.key_counters import Counters, key_counters_of
 from raftlog.apply.transactions.write_set import encode_write_set
 from raftlog.conf import Settings
 from raftlog.contrib.backups.errors import BackupError
+from raftlog.contrib.backups.node_user import make_data_directory
 from raftlog.contrib.backups.saved_keys import save_keys
 from raftlog.operations.recovery.cluster_ids import new_cluster_id
 from raftlog.operations.recovery.empty import keep_database, move_directory, now_stamp
@@ -121,6 +122,7 @@ def restore(
     if replace:
         for text in move_directory(settings, stamp):
             note(text)
+    make_data_directory(settings)
     with open_directory(
         settings,
         cluster_id=new_cluster_id(drill=drill),

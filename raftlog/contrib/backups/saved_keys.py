@@ -12,7 +12,8 @@ from django.db import DatabaseError
 from raftlog.apply.key_counters import Counters
 from raftlog.conf import Settings
 from raftlog.contrib.backups.errors import BackupError
-from raftlog.raft.log.access import create_private
+from raftlog.contrib.backups.node_user import owned_by_node
+from raftlog.raft.log.access import create_private, make_directories, own_path_as
 from raftlog.snapshots.file import SnapshotHeader, rename_durably
 from raftlog.snapshots.unreplicated import Found, inspect_database
 
@@ -29,9 +30,10 @@ def save_keys(settings: Settings, header: SnapshotHeader, counters: Counters) ->
     saved = _SavedKeys([_position(settings), (header.cluster_id, header.index, header.term)], counters)
     path = _path(settings)
     part = path.with_name(f"{path.name}.part")
-    path.parent.mkdir(parents=True, exist_ok=True)
+    make_directories(path.parent)
     create_private(part)
     part.write_bytes(msgspec.json.encode(saved))
+    own_path_as(part, owned_by_node(settings))
     rename_durably(part, path)
 
 

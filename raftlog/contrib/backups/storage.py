@@ -158,7 +158,7 @@ class BackupStorage:
         self._refuse_published(storage)
         with encryption.encrypted(source, self._settings) as content:
             if isinstance(storage, FileSystemStorage):
-                local_files.make_private_directory(storage, posixpath.dirname(path))
+                local_files.make_private_directory(storage, posixpath.dirname(path), self._settings)
             saved = path
             try:
                 saved = self._upload(path, content)
@@ -168,7 +168,7 @@ class BackupStorage:
                     )
                 self._check_stored(path, content)
                 if isinstance(storage, FileSystemStorage):
-                    local_files.make_private_and_durable(storage, path)
+                    local_files.make_private_and_durable(storage, path, self._settings)
             except BaseException:
                 self.close()
                 with contextlib.suppress(Exception):

@@ -15,6 +15,7 @@ from django.db import connections
 
 from raftlog.apply.administration import administration_of
 from raftlog.conf import Settings
+from raftlog.raft.log.access import own_path_as
 from raftlog.raft.log.data_directory import LOCK
 from raftlog.raft.log.filesystem import RealFileSystem
 from raftlog.snapshots.progress import Progress
@@ -48,6 +49,7 @@ def move_directory(settings: Settings, stamp: str) -> list[str]:
         rename_aside(directory, path_aside(directory, stamp))
         if settings.data_dir.is_symlink():  # the new log belongs on the same disk
             RealFileSystem().make_directory(str(directory))
+            own_path_as(directory, path_aside(directory, stamp))
         return [f"{directory} is now {path_aside(directory, stamp)}"]
     finally:
         lock.release()

@@ -107,6 +107,21 @@ def own_as_directory(descriptor: int, path: str) -> None:
             os.fchown(descriptor, directory.st_uid, directory.st_gid)
 
 
+def make_directories(path: Path, mode: int = 0o777) -> None:
+    """Create a directory with `mode`, and its missing parents, each as own_as_directory() does. Raises OSError."""
+    for missing in [each for each in (*reversed(path.parents), path) if not each.is_dir()]:
+        missing.mkdir(mode if missing == path else 0o777, exist_ok=True)
+        own_path_as(missing, missing.parent)
+
+
+def own_path_as(path: Path, model: Path) -> None:
+    """Transfer a file or directory that root created to the owner of `model`."""
+    if os.geteuid() == 0:
+        found = model.stat()
+        with contextlib.suppress(OSError):  # root in a container may not be allowed to
+            os.chown(path, found.st_uid, found.st_gid, follow_symlinks=False)
+
+
 def _set_access(file: int | Path, writers: Writers, mode: int, group_mode: int = 0o060) -> None:
     """Set the owner, group and mode as far as permitted. Files of other users are left unchanged."""
     found = os.stat(file)

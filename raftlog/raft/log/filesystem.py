@@ -17,10 +17,11 @@ import os
 import shutil
 import sys
 import weakref
+from pathlib import Path
 from typing import Final, Protocol
 
 from raftlog.exceptions.storage import DirectoryInUse
-from raftlog.raft.log.access import own_as_directory
+from raftlog.raft.log.access import make_directories, own_as_directory
 from raftlog.utils import forks
 
 if sys.platform != "win32":  # see conf/platforms.py
@@ -91,7 +92,7 @@ class FileSystem(Protocol):
     def make_directory(self, path: str) -> None:
         """Create a directory and its parents with mode 0700, if missing.
 
-        Root transfers the directory to the parent's owner.
+        Root transfers each new directory to its parent's owner.
         """
 
     def sync_directory(self, path: str) -> None:
@@ -261,10 +262,7 @@ class RealFileSystem:
         os.unlink(path)
 
     def make_directory(self, path: str) -> None:
-        os.makedirs(path, mode=0o700, exist_ok=True)
-        descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        own_as_directory(descriptor, path)
-        os.close(descriptor)
+        make_directories(Path(path), 0o700)
 
     def sync_directory(self, path: str) -> None:
         descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)

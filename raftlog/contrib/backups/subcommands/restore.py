@@ -75,6 +75,7 @@ from raftlog.operations.recovery.empty import move_directory, now_stamp
 from raftlog.operations.recovery.losses import Loss, rows_that_no_log_holds
 from raftlog.operations.status.conditions import STOP, raft_step
 from raftlog.operations.status.sections import Step
+from raftlog.raft.log.access import make_directories
 from raftlog.raft.log.data_directory import METADATA
 from raftlog.raft.log.large_files import temporary_file
 from raftlog.snapshots.file import SnapshotHeader, check_signature, read_header
@@ -167,7 +168,7 @@ def source(
         try:
             plan = plan_restore(history, goal, keys, earlier)
             show_plan(settings, plan, goal, output)
-            directory.mkdir(parents=True, exist_ok=True)
+            make_directories(directory)
             entries = stack.enter_context(temporary_file(directory))
             with output.progress("fetch the archive", counts=(MofNCompleteColumn,)) as on_progress:
                 fetch_entries(plan, keys, entries, on_progress)
