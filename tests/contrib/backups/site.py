@@ -5,9 +5,10 @@ from datetime import UTC, datetime
 
 import pytest
 from django.core.management import call_command
-from django.db import connection
+from django.db import connection, connections
 
 from raftlog.apply.key_counters import key_counters_of
+from raftlog.apply.port import port_of
 from raftlog.apply.transactions.write_set import SequencePositions
 from raftlog.conf import load_settings
 from raftlog.contrib.backups.archive import Piece, save_piece
@@ -84,6 +85,19 @@ class Site:
         counters = key_counters_of(connection).read_database()
         connection.close()
         return counters["warehouse_item" if connection.vendor == "sqlite" else "public.warehouse_item_id_seq"]
+
+
+def create(table):
+    key = "integer PRIMARY KEY AUTOINCREMENT" if connection.vendor == "sqlite" else "serial PRIMARY KEY"
+    return f"CREATE TABLE {table} (id {key})"
+
+
+def release(*statements):
+    """Change the database that will be replaced."""
+    with port_of(connections["default"]).applying(), connection.cursor() as cursor:
+        for statement in statements:
+            cursor.execute(statement)
+    connection.close()
 
 
 @pytest.fixture

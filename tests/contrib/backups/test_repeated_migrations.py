@@ -10,8 +10,7 @@ from django.db import connection, migrations, models
 from django.db.migrations.loader import MigrationLoader
 from django.db.models.signals import post_migrate
 
-from tests.contrib.backups.site import REPLACE, site
-from tests.contrib.backups.test_used_keys import create, release
+from tests.contrib.backups.site import REPLACE, create, release, site
 
 __all__ = ["site"]  # the fixture
 

@@ -18,11 +18,13 @@ from raftlog.raft.consensus.log_base import LogBase
 from tests.apply.log import CLUSTER, START
 from tests.contrib.backups.restored import MEMBERS
 from tests.contrib.backups.site import FROM_STORAGE, site
-from tests.raft.log.test_access import APP, as_root, as_user
+from tests.other_users import as_root, as_user
 
 __all__ = ["site"]  # the fixture
 
 pytestmark = as_root
+
+APP = 20_001  # the node's user
 
 
 def give_to_node(directory):

@@ -6,10 +6,9 @@ import json
 import msgspec
 import pytest
 from django.core.management import CommandError, call_command
-from django.db import connection, connections
+from django.db import connection
 
 from raftlog.apply.key_counters import key_counters_of
-from raftlog.apply.port import port_of
 from raftlog.apply.transactions import fragments
 from raftlog.apply.transactions.write_set import FAST_PATH, encode_write_set
 from raftlog.backends.postgresql.catalog.definitions import Tracker
@@ -20,7 +19,7 @@ from raftlog.raft.consensus.log_base import LogBase
 from tests.apply.log import CLUSTER, inserting
 from tests.apply.warehouse.models import Item
 from tests.contrib.backups.fakes import overwrite
-from tests.contrib.backups.site import FROM_STORAGE, REPLACE, site
+from tests.contrib.backups.site import FROM_STORAGE, REPLACE, create, release, site
 from tests.marks import LONG_POSTGRESQL
 
 __all__ = ["site"]  # the fixture
@@ -107,19 +106,6 @@ def test_a_restore_that_is_interrupted_and_repeated_keeps_the_keys(site, monkeyp
     for _ in range(2):
         site.restore(site.first_backup, *REPLACE)
     assert site.last_key() == 7
-
-
-def create(table):
-    key = "integer PRIMARY KEY AUTOINCREMENT" if connection.vendor == "sqlite" else "serial PRIMARY KEY"
-    return f"CREATE TABLE {table} (id {key})"
-
-
-def release(*statements):
-    """Change the database that will be replaced."""
-    with port_of(connections["default"]).applying(), connection.cursor() as cursor:
-        for statement in statements:
-            cursor.execute(statement)
-    connection.close()
 
 
 def first_key_after(*statements, table="later"):

@@ -12,11 +12,10 @@ import pytest
 
 from raftlog.raft.log.access import make_database, open_beside, share_socket
 from raftlog.raft.log.filesystem import RealFileSystem
+from tests.other_users import as_root, as_user
 
 APP, WEB, OTHER_USER = 20_001, 20_002, 20_003  # users
 SITE = 20_100  # the group of APP and WEB
-
-as_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can become other users")
 
 
 def mode_of(path):
@@ -30,26 +29,6 @@ def umask(mask):
         yield
     finally:
         os.umask(before)
-
-
-def as_user(uid, gid, work):
-    """Whether `work()` ends without a PermissionError in a child process of this user."""
-    child = os.fork()
-    if not child:
-        code = 2
-        try:
-            os.setgroups([])
-            os.setgid(gid)
-            os.setuid(uid)
-            work()
-            code = 0
-        except PermissionError:
-            code = 1
-        finally:
-            os._exit(code)
-    code = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
-    assert code in (0, 1), "it failed otherwise"
-    return code == 0
 
 
 @pytest.mark.parametrize(
