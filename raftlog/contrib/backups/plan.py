@@ -104,10 +104,8 @@ def _last_entry_at(history: StoredHistory, time: int, keys: Keys) -> tuple[LogPo
             for run in batch.runs:
                 if run.log_time <= time:
                     last = LogPosition(last.index + run.count, run.term, run.log_time)
-                elif any(later.index > last.index and later.log_time < run.log_time for later in positions):
-                    return last, f"the times after entry {last.index} are wrong, because log time was set back later"
                 else:
-                    return last, ""
+                    return last, _doubt_about_time(history, last, run.log_time)
     except DamagedFile as error:
         return last, str(error).rstrip(".")
     if last != history.last:
@@ -115,6 +113,21 @@ def _last_entry_at(history: StoredHistory, time: int, keys: Keys) -> tuple[LogPo
     return last, (
         f"{history.store.directory} has no entry after {format_log_time(time)}, so writes from before that time may be "
         "missing. If the old hosts still have them, start their nodes with ARCHIVE_INTERVAL and stop them again"
+    )
+
+
+def _doubt_about_time(history: StoredHistory, last: LogPosition, next_time: int) -> str:
+    """Return why `next_time`, the log time of the entry after `last`, may be wrong, or ""."""
+    earlier = [each for each in history.positions.values() if each.index > last.index and each.log_time < next_time]
+    if not earlier:
+        return ""
+    first = min(earlier)
+    if first.index <= history.archived_until(last).index:
+        return f"the times after entry {last.index} are wrong, because log time was set back later"
+    return (
+        f"entry {first.index} has an earlier time than entry {last.index + 1}, and the archive does not lead to it. "
+        "If a copy of the cluster has stored it, the command below restores exactly the requested time. Otherwise, "
+        f"log time was set back, and the times after entry {last.index} are wrong"
     )
 
 

@@ -101,3 +101,8 @@ def test_an_entry_with_a_wrong_time_does_not_end_a_restore(shop, store):
     node.schedule.archive(store.storage)
     assert restored(store, time=9 * SECOND)[-1] == (8, 9)
     assert nearest(store, "log time was set back", time=6 * SECOND) == 5
+
+
+def test_a_backup_beyond_the_archive_with_an_earlier_time_may_be_that_of_a_copy(store, pieces):
+    store_backup(store, 25, delay=-12 * SECOND - SECOND // 4)
+    assert nearest(store, "If a copy of the cluster has stored it", time=12 * SECOND + SECOND // 2) == 12
