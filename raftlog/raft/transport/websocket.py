@@ -26,8 +26,8 @@ protocol_logger = logging.getLogger("raftlog.transport.websockets")
 protocol_logger.setLevel(logging.CRITICAL)
 
 # A ping cannot overtake the data in the buffers of a slow link. One therefore follows every so many bytes, and the
-# pongs keep arriving while that data does.
-PING_BYTES: Final = 16 * 1024
+# pongs keep arriving while that data does. A lower number would allow a slower link, but make large entries dearer.
+PING_BYTES: Final = 32 * 1024
 
 
 class WebSocketClient:
