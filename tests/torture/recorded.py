@@ -13,7 +13,7 @@ from tests.torture.options import Options
 from tests.torture.orm_client import OrmWork
 from tests.torture.records import Records
 from tests.torture.report import Report, unavailability
-from tests.torture.schedule import ALL_HOST_FAULTS, COMMON, CONNECTION_FAULTS
+from tests.torture.schedule import ALL_HOST_FAULTS, COMMON, CONNECTION_FAULTS, SILENCE_FAULTS
 from tests.torture.workload import Workload
 
 SHOWN = 10  # broken promises that the clients have noticed
@@ -124,11 +124,11 @@ class Orm(Recorded):
         return [*seen, *judgement.problems, *differences, *self._judge_reconnections(report, strikes)]
 
     def _judge_reconnections(self, report: Report, strikes: list[Strike]) -> list[str]:
-        violations = []
+        hosts, violations = list(self.cluster.nodes), []
         for strike in strikes:
             if strike.kind in CONNECTION_FAULTS:
-                hosts = list(self.cluster.nodes)
-                line, late = silent_connections.judge(str(strike), strike.ends_at, hosts, self.records.calls)
+                since = strike.started_at if strike.kind in SILENCE_FAULTS else strike.ended_at
+                line, late = silent_connections.judge(str(strike), since, hosts, self.records.calls)
                 report.reconnections.append(line)
                 violations += late
         return violations

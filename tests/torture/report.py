@@ -116,7 +116,7 @@ class Report(msgspec.Struct):
         lines = [f"{sum(self.faults.values()):,} faults in {self.rounds} rounds, {self.node_restarts} node restarts:"]
         for kind in BY_NAME.values():
             if self.faults.get(kind.name):
-                lines.append(f"  {self.faults[kind.name]:>5}  {kind.name:<20} {kind.title}")
+                lines.append(f"  {self.faults[kind.name]:>5}  {kind.name:<25} {kind.title}")
         return [*lines, ""]
 
     def _unavailability(self) -> list[str]:

@@ -76,18 +76,22 @@ ALL_HOST_FAULTS: Final = tuple(kind.name for kind in ALL_HOST_KINDS)
 ALL_HOST_SPACING: Final = 6  # rounds from one of them to the next
 # Only the workload `orm` has these, with --faults. Every host must write so many seconds after it could connect again.
 WRITES_WITHIN: Final = 15.0
-_silence: Final = partial(Kind, shortest=0.0, longest=0.0, quiet_period=WRITES_WITHIN)  # it is never healed
+# Nobody heals a silence. It lasts until the nodes have replaced the connections, for which they have so many seconds.
+REPLACED_WITHIN: Final = 10.0
+_silence: Final = partial(
+    Kind, shortest=REPLACED_WITHIN, longest=REPLACED_WITHIN, quiet_period=WRITES_WITHIN - REPLACED_WITHIN
+)
 _outage: Final = partial(Kind, shortest=64.0, longest=70.0, quiet_period=WRITES_WITHIN)
 SILENCE_KINDS: Final = (
     _silence("silent_follower", -2, "a follower's open connections fall silent"),
-    _silence("silent_follower_requests", -2, "the same, only from the side that has connected"),
-    _silence("silent_follower_responses", -2, "the same, only towards the side that has connected"),
+    _silence("silent_follower_requests", -2, "a follower's open connections carry no requests"),
+    _silence("silent_follower_responses", -2, "a follower's open connections carry no responses"),
     _silence("silent_leader", -2, "the leader's open connections fall silent", at_leader=True),
-    _silence("silent_leader_requests", -2, "the same, only from the side that has connected", at_leader=True),
-    _silence("silent_leader_responses", -2, "the same, only towards the side that has connected", at_leader=True),
+    _silence("silent_leader_requests", -2, "the leader's open connections carry no requests", at_leader=True),
+    _silence("silent_leader_responses", -2, "the leader's open connections carry no responses", at_leader=True),
     _silence("silent_all", -2, "all open connections fall silent"),
-    _silence("silent_all_requests", -2, "the same, only from the side that has connected"),
-    _silence("silent_all_responses", -2, "the same, only towards the side that has connected"),
+    _silence("silent_all_requests", -2, "all open connections carry no requests"),
+    _silence("silent_all_responses", -2, "all open connections carry no responses"),
 )
 OUTAGE_KINDS: Final = (
     _outage("outage_leader", -2, "the leader cut off for over a minute", at_leader=True),
