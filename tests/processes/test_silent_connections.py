@@ -2,6 +2,7 @@
 
 from contextlib import closing
 from functools import partial
+from itertools import permutations
 
 import pytest
 
@@ -30,8 +31,10 @@ def test_the_status_reports_silent_connections_and_then_every_host_writes(tmp_pa
             cluster.begin()
             settings = cluster["a"].settings
             report = partial(collect, settings, partial(fetch_status, settings))
+            network.cut(permutations("abc", 2))  # so that no node replaces a connection before the status has seen it
             network.silence("abc")
             wait_until(lambda: report().voters_up == 0, "a status with no node up", timeout=30)
+            network.cut([])
             for host in cluster:
                 host.shell(WRITE)
             wait_until(lambda: report().voters_up == 3, "a status with all nodes up")
