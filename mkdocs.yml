@@ -79,6 +79,7 @@ nav:
       - Monitoring: howto/monitoring.md
       - operations/troubleshooting.md
       - operations/recovery.md
+      - Copy or move the database: operations/copies.md
       - Workers and jobs: howto/temporary-learners.md
       - Multiple regions: howto/wide-area.md
   - Optional parts:

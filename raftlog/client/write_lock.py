@@ -19,7 +19,7 @@ from raftlog.client.session import ANSWER_GRACE, ClientSession
 from raftlog.client.waits import Wait, WaitEvent, owner
 from raftlog.exceptions import NotProposed, RaftlogError
 from raftlog.exceptions.database import DatabaseLocked, WriteLockLost
-from raftlog.exceptions.proposals import NodeUnavailable
+from raftlog.exceptions.proposals import NodeOfOtherDatabase, NodeUnavailable
 from raftlog.raft.consensus.entries import proposal_key
 from raftlog.raft.coordinator.messages import ClaimAnswer, ClaimStatus, WriteLockClaim
 from raftlog.raft.server.ports import LONG_ENTRY
@@ -48,6 +48,8 @@ def despite_restart[Result](ask: Callable[[], Result], timeout: float) -> Result
     while True:
         try:
             return ask()
+        except NodeOfOtherDatabase:
+            raise
         except NodeUnavailable:
             gives_up_at = gives_up_at or clock.monotonic() + timeout
             if clock.monotonic() >= gives_up_at:

@@ -22,6 +22,10 @@ class NodeUnavailable(NotProposed):
     """The local node cannot be reached. Check that `manage.py raft run` is running on this host."""
 
 
+class NodeOfOtherDatabase(NodeUnavailable):
+    """This host's node applies its log to another database than this process's, so waiting for it does not help."""
+
+
 class LeaderBusy(Overloaded):
     """The leader is temporarily rejecting proposals, because its disk is full or leadership is being transferred."""
 

@@ -53,6 +53,10 @@ class DatabaseExchanged(IdentityMismatch):
     """The database belongs to a different cluster than the log. The node can rebuild the database."""
 
 
+class OtherDatabase(IdentityMismatch):
+    """The log is applied to another database than the one in the settings, which is a copy or has been moved."""
+
+
 class SnapshotError(RaftlogError):
     """A database snapshot could not be created, read or installed."""
 

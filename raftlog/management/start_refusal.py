@@ -7,7 +7,7 @@ from django.db import DatabaseError
 from raftlog import conf
 from raftlog.apply.failures import is_damage
 from raftlog.exceptions.apply import DatabaseNotAdopted
-from raftlog.exceptions.storage import DatabaseExchanged, IdentityMismatch, LogDamaged, LogLost
+from raftlog.exceptions.storage import DatabaseExchanged, IdentityMismatch, LogDamaged, LogLost, OtherDatabase
 from raftlog.exceptions.transport import AddressInUse
 from raftlog.management.output import in_plain_text
 from raftlog.operations.recovery.elsewhere import find_member
@@ -23,6 +23,7 @@ CONDITIONS: Final[dict[type, str]] = {
     IdentityMismatch: "wrong_directory",
     LogDamaged: "log_unusable",
     LogLost: "log_lost",
+    OtherDatabase: "other_database",
 }
 
 

@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 import msgspec
 from django.db.utils import Error as DjangoDatabaseError
 
+from raftlog.client.own_database import WHAT_TO_DO, OwnDatabaseGuard
 from raftlog.client.waits import (
     NOT_ANSWERING,
     REPORT_TIMEOUT,
@@ -27,8 +28,8 @@ from raftlog.client.waits import (
 )
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
-from raftlog.exceptions.proposals import NodeUnavailable
-from raftlog.exceptions.storage import DirectoryInUse, StorageFailed
+from raftlog.exceptions.proposals import NodeOfOtherDatabase, NodeUnavailable
+from raftlog.exceptions.storage import DirectoryInUse, OtherDatabase, StorageFailed
 from raftlog.exceptions.transport import RequestFailed
 from raftlog.operations.ask import connect, is_listening
 from raftlog.raft.consensus.entries import KEY
@@ -100,6 +101,7 @@ class HostProposer(Proposer):
         self.waits_for_raft_run = True  # which may be restarting. Under `runserver`, calls fail at once instead
         self.runs_scheduled_calls = False  # whether a node in this process does; see runserver.py
         self._client = connect(self.settings)
+        self._own_database = OwnDatabaseGuard(settings)
         self._start_over()
 
     def _start_over(self) -> None:
@@ -349,18 +351,20 @@ class HostProposer(Proposer):
     def _is_for_raft_run(self) -> bool:
         """Return whether a call goes to `raft run`, which is running or must be waited for. May block to connect.
 
-        Otherwise this process should become the node. Raises NodeUnavailable if the process must not.
+        Otherwise this process should become the node. Raises NodeUnavailable if the process must not, or if the log of
+        `raft run` is applied to another database.
         """
         settings = self.settings
         if not (self._client.may_block() and self.may_become_node) or is_marked(settings.data_dir, SEVERAL_VOTERS):
             if not self.waits_for_raft_run and self._client.may_block() and not is_listening(settings):
                 raise NodeUnavailable(f"no node runs on this host: {HOW_TO_START}")
-            return True
-        try:
-            self._client.connect()
-        except NodeUnavailable as error:
-            self._refuse_to_become(error)
-            return False
+        else:
+            try:
+                self._client.connect()
+            except NodeUnavailable as error:
+                self._refuse_to_become(error)
+                return False
+        self._own_database.check()
         return True
 
     def _refuse_to_become(self, error: NodeUnavailable) -> None:
@@ -393,6 +397,8 @@ class HostProposer(Proposer):
                 except NodeUnavailable as error:
                     if not self._hand_to_client():
                         self._refuse_queue(str(error))
+                except OtherDatabase as error:
+                    self._refuse_queue(f"{error}. {WHAT_TO_DO}", kind=NodeOfOtherDatabase)
                 except (RaftlogError, DjangoDatabaseError, OSError) as error:
                     self._refuse_queue(f"this process cannot be the node: {error}. {WHY}")
         except BaseException:
@@ -446,6 +452,7 @@ class HostProposer(Proposer):
             if not (is_marked(self.settings.data_dir, SEVERAL_VOTERS) or is_listening(self.settings)):
                 return False
             try:
+                self._own_database.check()
                 if queued.payloads:
                     self._client.propose(queued.payloads, max(queued.deadline - clock.monotonic(), 0.001), queued.done)
                 else:

@@ -1,11 +1,21 @@
-"""Keeps the markers in the data directory (raft/log/markers.py) in line with the node's configuration."""
+"""Keeps the data directory's markers (raft/log/markers.py) and the name of its database in line with the node."""
 
 from pathlib import Path
 
+from raftlog.client.own_database import is_own_database, record_own_database
 from raftlog.conf import Settings
 from raftlog.raft.consensus.raft import Raft
 from raftlog.raft.log.markers import ALONE, CREATED_ALONE, SEVERAL_VOTERS, mark, unmark
 from raftlog.raft.log.storage import Storage
+
+
+def note_database(settings: Settings) -> None:
+    """Record the database of a node that has passed its start checks. Raises OSError."""
+    try:
+        record_own_database(settings)
+    except OSError:
+        if not is_own_database(settings):  # otherwise the node must start, for example to make room on a full disk
+            raise
 
 
 def note_first_members(storage: Storage, settings: Settings) -> None:

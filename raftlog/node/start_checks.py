@@ -4,6 +4,7 @@ from contextlib import closing
 
 from raftlog.apply.metadata.position import check_position
 from raftlog.conf import Settings
+from raftlog.operations.recovery.copies import refuse_copy
 from raftlog.raft.consensus.log import RaftLog
 from raftlog.raft.log.data_directory import HARD_STATE, METADATA, check_identity, load_metadata
 from raftlog.raft.log.filesystem import RealFileSystem
@@ -13,11 +14,25 @@ from raftlog.raft.log.storage import Storage, is_unused, open_for_reading
 from raftlog.snapshots.unreplicated import inspect_database, refuse_unreplicated
 
 
+def check_before_opening(settings: Settings) -> None:
+    """Refuse a database before the node creates the data directory, or asks another process to release it."""
+    if (settings.data_dir / METADATA).exists():
+        refuse_copy(settings)
+    else:
+        refuse_unreplicated(settings)
+
+
 def check_start(settings: Settings, storage: Storage | None = None) -> None:
     """Raise the error with which the node refuses to start, if any. This changes nothing and takes no lock.
 
     A node passes the `storage` that it has opened. Raises DatabaseNotAdopted, StorageError, DatabaseError, OSError.
     """
+    refuse_copy(settings)
+    check_database(settings, storage)
+
+
+def check_database(settings: Settings, storage: Storage | None) -> None:
+    """Raise an error unless the log could be applied to the database, wherever that is. See check_start()."""
     refuse_unreplicated(settings)
     found = inspect_database(settings.database)  # before the log is read, because both may be advancing
     if storage is None:

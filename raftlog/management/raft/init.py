@@ -14,15 +14,22 @@ If this host already has a log, for example because its node was started with an
 moved aside and a new cluster is created from this host's rows. The other hosts must then rejoin with empty databases;
 the output ends with instructions.
 
+With --copy, the database is a copy of a replicated one, for example to try a migration. It gets a cluster of its own,
+whose log is in DIRECTORY. As in a restore drill, that cluster runs no scheduled calls and writes no backups. Point
+DATABASES at the copy, but leave DATA_DIR as it is, so that the command can refuse the original. The site keeps running.
+
 If the command is interrupted, run it again.
 
 examples:
   manage.py raft init --adopt
   manage.py raft run                                       on each host
   manage.py raft add                                       on this host, to add the waiting nodes in MEMBERS
+  manage.py raft init --copy /tmp/trial                    then set RAFTLOG_DATA_DIR=/tmp/trial, and use the copy
 """
 # Its tests are in tests/processes/test_setup_paths.py.
 
+import shlex
+from pathlib import Path
 from typing import Any, Final
 
 from django.apps import apps
@@ -48,6 +55,7 @@ from raftlog.operations.recovery.adopt import (
     has_begun,
     refuse_unreplicable,
 )
+from raftlog.operations.recovery.copies import refuse_copy, use_directory_for_copy
 from raftlog.operations.recovery.elsewhere import count_missing, find_member
 from raftlog.operations.recovery.empty import move_directory, now_stamp
 from raftlog.operations.recovery.local_state import find_local_state
@@ -62,21 +70,28 @@ DETERMINISTIC: Final = ("django_migrations", "django_content_type", "auth_permis
 
 
 def add_arguments(parser: CommandParser) -> None:
-    parser.add_argument("--adopt", action="store_true", help="use the database's data as the initial state")
+    what = parser.add_mutually_exclusive_group()
+    what.add_argument("--adopt", action="store_true", help="use the database's data as the initial state")
+    what.add_argument("--copy", metavar="DIRECTORY", help="give a copy of the database a log of its own there")
     add_confirm_arguments(parser)
 
 
 def run(options: dict[str, Any], output: Output) -> None:
-    if not options["adopt"]:
+    is_copy = options["copy"] is not None
+    if not (options["adopt"] or is_copy):
         raise CommandError("Pass --adopt to use existing data. If the databases are empty, just use `raft run`.")
     settings = current_settings()
     refuse_temporary_learner(settings)
+    if is_copy:
+        settings = use_directory_for_copy(settings, Path(options["copy"]))
+    else:
+        refuse_copy(settings)
     refuse_running_node(settings)
     BaseCommand().check(databases=[])  # the same checks as `raft run`
     tables = prepare(settings, options, output)
-    configuration = adopt(settings)
+    configuration = adopt(settings, drill=is_copy)
     output.line(f"Created cluster {configuration.cluster_id} on {settings.node_id} with {len(tables)} tables.", "green")
-    steps = next_steps(settings)
+    steps = steps_for_copy(settings) if is_copy else next_steps(settings)
     output.line("Then:")
     output.show(render_steps(steps))
     output.result(
@@ -106,7 +121,7 @@ def prepare(settings: Settings, options: dict[str, Any], output: Output) -> list
     with output.progress("count the rows", counts=PERCENT) as on_progress:
         rows = describe_rows(len(found.tables), count_rows(alias, found.tables, on_progress))
     earlier = earlier_log(settings, found.applied_index)
-    if not earlier and not has_begun(settings):
+    if not (earlier or has_begun(settings) or options["copy"]):
         refuse_second_cluster(settings, found.tables)
     if local_state := find_local_state(settings):
         output.line("The following will not be replicated, and may differ between hosts:", "yellow")
@@ -136,6 +151,14 @@ def refuse_second_cluster(settings: Settings, tables: list[tuple[str, str]]) -> 
         raise RecoveryError(
             in_plain_text(describe_condition("not_adopted_here", settings.node_id, **fields, detail=detail))
         )
+
+
+def steps_for_copy(settings: Settings) -> list[Step]:
+    """Return the commands that use the copy. Its only member needs no `raft run`."""
+    return [
+        Step(on=settings.node_id, run=f"export RAFTLOG_DATA_DIR={shlex.quote(str(settings.data_dir))}"),
+        Step(on=settings.node_id, run=f"python {migrate_command(settings.database)}"),
+    ]
 
 
 def next_steps(settings: Settings) -> list[Step]:

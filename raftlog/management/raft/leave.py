@@ -28,6 +28,7 @@ from raftlog.management.confirm import add_confirm_arguments, confirm_loss, refu
 from raftlog.management.output import Output
 from raftlog.operations.recovery.adopt import leave
 from raftlog.operations.recovery.behind import reasons_to_be_behind
+from raftlog.operations.recovery.copies import refuse_copy
 from raftlog.operations.recovery.empty import now_stamp
 from raftlog.operations.recovery.losses import lost_by_leaving
 
@@ -39,6 +40,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 def run(options: dict[str, Any], output: Output) -> None:
     settings = current_settings()
+    refuse_copy(settings)
     refuse_running_node(settings, "Stop it first, but leave the other nodes running.")
     name = connections[settings.database].settings_dict["NAME"]
     if behind := reasons_to_be_behind(settings):

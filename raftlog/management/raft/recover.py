@@ -36,6 +36,7 @@ from raftlog.management.confirm import (
 )
 from raftlog.management.output import Output, render_steps, table, utc
 from raftlog.operations.ask import fetch_status
+from raftlog.operations.recovery.copies import refuse_copy
 from raftlog.operations.recovery.empty import move_aside
 from raftlog.operations.recovery.found_restores import load_restores, save_restores
 from raftlog.operations.recovery.losses import rows_that_no_member_has
@@ -74,6 +75,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 def run(options: dict[str, Any], output: Output) -> None:
     settings = current_settings()
+    refuse_copy(settings)
     refuse_running_node(settings)
     if options["rejoin"]:
         rejoin(settings, options, output)

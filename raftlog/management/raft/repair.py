@@ -16,6 +16,9 @@ snapshot. The old database is kept, as a renamed SQLite file or a pg_dump file. 
 would do so again when the log is replayed, use --from-peers. A snapshot is fetched and test-restored first; if that
 fails, the old database stays in place.
 
+The data directory names its database, so that a copy cannot write to the log. If you have moved the database, for
+example with pg_dump, point DATABASES at its new place and pass --moved. The former one then counts as a copy.
+
 If `raft status` says that a restored node waits at an entry, --accept lets it continue. Leave the node running for
 this. It keeps the entry's new result, or skips an entry that fails, and saves the entry in DATA_DIR/lost-writes.
 
@@ -25,6 +28,7 @@ examples:
   manage.py raft repair --execute --noinput --json
   manage.py raft repair --database
   manage.py raft repair --database --from-peers
+  manage.py raft repair --moved
   manage.py raft repair --accept 120345
 
 exit codes:
@@ -35,26 +39,30 @@ exit codes:
 
 import os
 import secrets
+from contextlib import closing
 from typing import Any, Final
 
 from django.core.management.base import CommandError, CommandParser
 from django.db import DatabaseError, connections
 
+from raftlog.client.own_database import describe_own, is_own_database, record_own_database
 from raftlog.conf import Settings, current_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.storage import DirectoryInUse, StorageError
 from raftlog.management.confirm import add_confirm_arguments, confirm, confirm_loss
 from raftlog.management.output import Output
 from raftlog.management.raft.check_integrity import finding_as_data, verify_data_directory
+from raftlog.node.start_checks import check_database
 from raftlog.operations.ask import fetch_status, send
 from raftlog.operations.divergence.requests import AcceptEntry
+from raftlog.operations.recovery.copies import refuse_copy
 from raftlog.operations.recovery.empty import empty_database, now_stamp
 from raftlog.operations.recovery.losses import rows_that_no_log_holds
 from raftlog.operations.recovery.recover import can_elect
 from raftlog.operations.recovery.replacement import fetch_replacement
 from raftlog.operations.recovery.survivors import other_members, read_directory
 from raftlog.raft.consensus.configuration import Configuration, Server
-from raftlog.raft.log.data_directory import LOCK
+from raftlog.raft.log.data_directory import LOCK, METADATA
 from raftlog.raft.log.filesystem import RealFileSystem
 from raftlog.raft.log.raft_log import load_raft_log, with_stored_time
 from raftlog.raft.log.repair import REPLACE, RepairPlan, execute_plan, plan_repair
@@ -82,6 +90,7 @@ def add_arguments(parser: CommandParser) -> None:
     what.add_argument("--database", action="store_true", help="rebuild the database")
     parser.add_argument("--from-peers", action="store_true", help="rebuild from a peer instead of this node's log")
     what.add_argument("--execute", action="store_true", help="repair the log, after confirmation")
+    what.add_argument("--moved", action="store_true", help="apply the log to the database in its new place")
     what.add_argument("--accept", type=int, metavar="N", help="let the running node continue past the held entry N")
     add_confirm_arguments(parser)
     parser.add_argument("--timeout", type=float, default=2.0, help="seconds to wait for each peer (default: 2)")
@@ -94,6 +103,9 @@ def run(options: dict[str, Any], output: Output) -> int:
         return DONE
     if options["from_peers"]:
         raise CommandError("--from-peers requires --database. To repair the log, omit both.")
+    if options["moved"]:
+        accept_moved_database(settings, output, options)
+        return DONE
     if options["accept"] is not None:
         accept_entry(settings, options["accept"], output, options)
         return DONE
@@ -117,6 +129,24 @@ def accept_entry(settings: Settings, index: int, output: Output, options: dict[s
     send(settings, AcceptEntry(index), timeout=ACCEPT_TIMEOUT)
     output.result({"accepted": index})
     output.line(f"The node continues after entry {index}. Check `manage.py raft status` again.", style="green")
+
+
+def accept_moved_database(settings: Settings, output: Output, options: dict[str, Any]) -> None:
+    """Make this process's database the one to which the log is applied, after confirmation."""
+    if not (settings.data_dir / METADATA).exists():
+        raise CommandError(f"{settings.data_dir} has no log. Check DATA_DIR, which must move with the database.")
+    place = describe_own(settings)
+    with closing(open_storage(settings.data_dir, node_id=settings.node_id, cluster=settings.cluster)) as storage:
+        check_database(settings, storage)
+        if not is_own_database(settings):
+            question = (
+                f"Apply the log in {settings.data_dir} to {place} from now on? Its writes then reach every host, and "
+                "the former database counts as a copy."
+            )
+            confirm(output, question, options)
+        record_own_database(settings)
+    output.result({"database": place, "done": True})
+    output.line(f"The log is applied to {place}. Give all of this host's processes the same DATABASES.", style="green")
 
 
 # The log
@@ -218,6 +248,7 @@ def repair_database(settings: Settings, output: Output, options: dict[str, Any])
     snapshot from a peer. Raises CommandError if nothing was done.
     """
     from_peers = options["from_peers"]
+    refuse_copy(settings)
     try:
         storage = open_storage(settings.data_dir, node_id=settings.node_id, cluster=settings.cluster)
     except DirectoryInUse:

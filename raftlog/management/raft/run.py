@@ -62,6 +62,7 @@ from raftlog.management.supervisor import NOT_STARTED
 from raftlog.node.node import Node
 from raftlog.node.run import keep_last_end, run_node
 from raftlog.node.temporary_identity import become_temporary
+from raftlog.operations.ask import is_listening
 from raftlog.operations.moving.shared_default import DefaultProbe
 from raftlog.operations.status.conditions import describe_condition
 from raftlog.raft.server.node_request import (
@@ -159,7 +160,8 @@ def serve(settings: conf.Settings, output: Output, on_listening: Callable[[Node]
         raise  # another node is running here, so there is no exit reason to record for `raft status`
     except (RaftlogError, OSError, DatabaseError) as error:
         condition, reason, member = refusal(settings, error)
-        keep_last_end(settings, condition, reason)
+        if not is_listening(settings):  # a copy of the database is refused while the original's node runs
+            keep_last_end(settings, condition, reason)
         if logger.hasHandlers():  # without a handler, logging would print the error a second time
             fields = log_fields("start_refused", node=settings.node_id, reason=str(error))
             logger.critical("%s could not start: %s", settings.node_id, error, extra=fields)

@@ -73,13 +73,15 @@ def refuse_unreplicable(alias: str) -> None:
         raise RecoveryError(f"{problem} Nothing was changed.")
 
 
-def adopt(settings: Settings) -> Configuration:
+def adopt(settings: Settings, *, drill: bool = False) -> Configuration:
     """Turn this host, which has a database but no log, into a single-node cluster. Return its configuration.
 
     Safe to call again after an interruption. Raises RecoveryError, DirectoryInUse, StorageError, ApplyStopped, and
     database errors.
     """
-    with open_directory(settings, new_incarnation=uuid.uuid4().hex) as storage:
+    # A drill is marked from the first moment, so that its directory is recognized after an interruption.
+    drill_id = new_cluster_id(drill=True) if drill and not has_begun(settings) else ""
+    with open_directory(settings, new_incarnation=uuid.uuid4().hex, cluster_id=drill_id) as storage:
         if storage.log.last_index > 1 or (storage.log.last_index == 1 and storage.log.base.index == 0):
             raise RecoveryError(
                 f"{settings.data_dir} already has a log, up to entry {storage.log.last_index}: run `raft init --adopt` "

@@ -13,10 +13,11 @@ There are three steps, each durable before the next:
 This code runs on a subcommand's main thread.
 """
 
-from collections.abc import Sequence
-from contextlib import closing
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager
 from typing import Any
 
+from raftlog.client.own_database import record_own_database
 from raftlog.conf import Settings
 from raftlog.operations.recovery.cluster_ids import is_drill, new_cluster_id
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
@@ -27,10 +28,17 @@ from raftlog.raft.log.storage import Storage, open_storage
 from raftlog.utils import clock
 
 
-def open_directory(settings: Settings, **if_new: Any) -> closing[Storage]:
-    """Open and lock this host's data directory. The node must be stopped. See open_storage()."""
+@contextmanager
+def open_directory(settings: Settings, **if_new: Any) -> Iterator[Storage]:
+    """Open and lock this host's data directory, and record its database. The node must be stopped.
+
+    The caller has refused a copy (copies.py). See open_storage() for the arguments.
+    """
     node_id, cluster, size = settings.node_id, settings.cluster, settings.segment_bytes
-    return closing(open_storage(settings.data_dir, node_id=node_id, cluster=cluster, segment_bytes=size, **if_new))
+    storage = open_storage(settings.data_dir, node_id=node_id, cluster=cluster, segment_bytes=size, **if_new)
+    with closing(storage):
+        record_own_database(settings)
+        yield storage
 
 
 def begin_new_cluster(

@@ -5,6 +5,7 @@
 - hard_state: the term and vote (see hard_state.py)
 - base: the entry preceding the first one in the log (see log_base.py)
 - log-SEQUENCE-INDEX.segment: entries starting at INDEX (see segment.py); sequence numbers are consecutive
+- database: where the database is to which the log is applied (see client/own_database.py)
 - wanted: locked by processes that are waiting for the lock (see interest.py)
 - last_end: why the node is not running
 - suspect_call: the term in which this node is running a marked call (see node/worker/deaths.py)
@@ -32,6 +33,7 @@ LOCK: Final = "lock"
 METADATA: Final = "metadata"
 HARD_STATE: Final = "hard_state"
 BASE: Final = "base"
+DATABASE: Final = "database"
 LAST_END: Final = "last_end"
 RESTORES: Final = "restores"
 TEMPORARY: Final = ".new"
@@ -68,13 +70,18 @@ def damaged(path: str, what: str, *, offset: int | None = None, entries: str = "
     return error
 
 
-def replace_file(filesystem: FileSystem, path: str, data: bytes) -> None:
-    """Replace the file atomically. A crash may bring the old one back, until the directory is synced."""
+def replace_file(filesystem: FileSystem, path: str, data: bytes, *, mode: int | None = None) -> None:
+    """Replace the file atomically. A crash may bring the old one back, until the directory is synced.
+
+    Without a `mode`, which needs the real file system, only the owner can read the file.
+    """
     temporary = path + TEMPORARY
     if filesystem.exists(temporary):
         filesystem.remove(temporary)
     with closing(filesystem.create(temporary, len(data))) as file:
         file.pwrite(data, 0)
+        if mode is not None:
+            Path(temporary).chmod(mode)
         file.sync()
     filesystem.rename(temporary, path)
 

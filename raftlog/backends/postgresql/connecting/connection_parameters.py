@@ -85,7 +85,7 @@ def project_role(alias: str, node_role: str) -> str:
 def published_address(alias: str) -> str:
     """Return the host, port and name by which other hosts reach this host's database, as a libpq connection string."""
     settings = current_settings()
-    local_parameters = _resolve_address(connections[alias].get_connection_params() | direct_parameters())
+    local_parameters = resolve_address(connections[alias].get_connection_params() | direct_parameters())
     host = local_parameters.get("host") or local_parameters.get("hostaddr", "")
     member = urlsplit(settings.members.get(settings.node_id) or settings.address).hostname or ""
     if not host or (_LOCAL.match(host) and not _LOCAL.match(member)):
@@ -97,7 +97,7 @@ def published_address(alias: str) -> str:
     return make_conninfo(**defaults | conninfo_to_dict(settings.published_connection))  # type: ignore[arg-type]
 
 
-def _resolve_address(parameters: dict[str, Any]) -> dict[str, str]:
+def resolve_address(parameters: dict[str, Any]) -> dict[str, str]:
     """Return the address that libpq would use, which may come from a service file or from the environment.
 
     libpq reads those only when it begins a connection. An invalid `sslmode` stops it before it opens a socket.

@@ -72,6 +72,7 @@ from raftlog.management.confirm import add_noinput_argument, confirm
 from raftlog.management.output import Output, table, utc
 from raftlog.operations.ask import fetch_status, in_parallel, send
 from raftlog.operations.recovery.cluster_ids import DRILL_NOTICE, is_drill, own_cluster_id
+from raftlog.operations.recovery.copies import refuse_copy
 from raftlog.snapshots.file import SnapshotHeader, read_header
 from raftlog.snapshots.published import HOW_TO_KEEP_PRIVATE, why_path_is_published, why_storage_is_published
 
@@ -128,6 +129,7 @@ def run(options: dict[str, Any], output: Output) -> int:
 
 
 def back_up(settings: Settings, options: dict[str, Any], output: Output) -> None:
+    refuse_copy(settings)
     if is_drill(own_cluster_id(settings)):
         raise CommandError(f"{DRILL_NOTICE.capitalize()}. To get a cluster that does, restore again without --drill.")
     describe, name = describe_here(settings), options["file"]

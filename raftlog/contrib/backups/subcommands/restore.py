@@ -71,6 +71,7 @@ from raftlog.management.confirm import (
 from raftlog.management.output import Output, render_steps, utc
 from raftlog.management.raft.log import parse_time
 from raftlog.operations.recovery.cluster_ids import DRILL_NOTICE, find_metadata, is_drill
+from raftlog.operations.recovery.copies import refuse_copy
 from raftlog.operations.recovery.empty import move_directory, now_stamp
 from raftlog.operations.recovery.losses import Loss, rows_that_no_log_holds
 from raftlog.operations.status.conditions import STOP, raft_step
@@ -259,6 +260,8 @@ def make_room(
             output.line(text)
     if is_repeated and not (settings.data_dir / METADATA).exists():
         return
+    if not is_repeated:
+        refuse_copy(settings)
     if options["drill"]:
         refuse_drill_over_member(settings)
     if not options["replace"]:

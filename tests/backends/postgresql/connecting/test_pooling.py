@@ -1,8 +1,5 @@
 """Django's pool, PgBouncer, and a second alias for the replicated database (rule: direct connections)."""
 
-import os
-import socket
-import subprocess
 from contextlib import ExitStack, closing
 from contextvars import Context
 
@@ -20,7 +17,7 @@ from raftlog.exceptions.database import NotReplicable
 from raftlog.operations.host_checks import FAILED, OK
 from tests import services
 from tests.backends.postgresql import Database, NodeLike, Running, connect
-from tests.waiting import wait_until
+from tests.backends.postgresql.pooler import pgbouncer as pgbouncer
 
 pytestmark = pytest.mark.postgresql
 
@@ -41,29 +38,6 @@ def another(stack, database, log=None, **changes):
     running = Running("another", {**database.connection.settings_dict, **changes}, log or log_for(database.alias))
     stack.callback(lambda: running.connection.close_pool())
     return stack.enter_context(closing(running))
-
-
-@pytest.fixture(scope="module")
-def pgbouncer(tmp_path_factory):
-    """The port of a PgBouncer in transaction mode, with a single server connection for each database."""
-    program = services.program("pgbouncer")
-    server, path = services.postgresql("public"), tmp_path_factory.mktemp("pgbouncer") / "pgbouncer.ini"
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        port = free.getsockname()[1]
-    path.write_text(
-        f"[databases]\n* = host={server['HOST']} port={server['PORT']} user={server['USER']}\n[pgbouncer]\n"
-        f"listen_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\nauth_type = any\n"
-        f"pool_mode = transaction\ndefault_pool_size = 1\n{'user = nobody' if os.getuid() == 0 else ''}\n"
-    )
-
-    def listens():
-        with socket.socket() as probe:
-            return probe.connect_ex(("127.0.0.1", port)) == 0
-
-    with subprocess.Popen([program, "--quiet", path]) as process:
-        wait_until(listens, "PgBouncer listens")
-        yield port
-        process.kill()
 
 
 # Django's pool
