@@ -2,11 +2,8 @@
 
 from raftlog.backends.postgresql import components as postgresql_components
 from raftlog.backends.postgresql import host_checks as postgresql_host_checks
-from raftlog.backends.postgresql import location as postgresql_location
 from raftlog.backends.postgresql import status as postgresql_status
-from raftlog.backends.sqlite3 import location as sqlite_location
 from raftlog.checks import ChecksModule
-from raftlog.client.own_database import LocationModule
 from raftlog.contrib.alerts import components as alerts_components
 from raftlog.contrib.alerts import status as alerts_status
 from raftlog.contrib.backups import checks as backups_checks
@@ -42,7 +39,6 @@ components: list[ComponentsModule] = [
 history: list[HistoryModule] = [backups_history]
 host_checks: list[HostChecksModule] = [postgresql_host_checks, backups_host_checks]
 inline: list[InlineModule] = [tasks_inline]
-locations: list[LocationModule] = [postgresql_location, sqlite_location]
 metrics: list[MetricsModule] = [backups_metrics]
 status: list[StatusModule] = [postgresql_status, alerts_status, backups_status, tasks_status]
 summary: list[SummaryModule] = [backups_summary]

@@ -63,7 +63,7 @@ def is_in_log(leader, value):
 
 def stored_arguments(command, arguments):
     call = Call(bytes(HEADER_BYTES) + codec.encode_command("any", arguments))
-    body, _ = without_secrets("default", command, call, APPLIED, codec.encode(None))
+    body, _ = without_secrets(command, call, APPLIED, codec.encode(None))
     return codec.decode_command(body).arguments
 
 
@@ -135,7 +135,7 @@ def test_marked_variables_count_before_the_first_call(declare):
 def test_an_argument_that_only_the_callers_release_knows_is_not_stored(leader, declare):
     assert stored_arguments(None, {"pin": 1234}) == {"pin": HIDDEN}
     call = Call(bytes(HEADER_BYTES) + codec.encode_command("any", {"pin": 1234}))
-    body, _ = without_secrets("default", declare(sign_up), call, FAILED, FAILURE)
+    body, _ = without_secrets(declare(sign_up), call, FAILED, FAILURE)
     assert codec.decode_command(body).arguments == {"pin": HIDDEN}
 
 
