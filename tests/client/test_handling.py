@@ -31,6 +31,7 @@ TABLE = {
         "WriteLockHeld",
         "CommandBlocked",
         "NodeUnavailable",
+        "NodeOfOtherDatabase",
         "OtherProcessIsNode",
         "NodeSilent",
         "NodeOffLimits",
