@@ -99,47 +99,6 @@ def attribute_names(state: bytes) -> list[str]:
     return list(attributes)
 
 
-def with_plain_values(state: bytes, change: Callable[[Any], Any]) -> bytes:
-    """Return the result of encode_state() with `change(value)` in place of each value that is not a container.
-
-    A ValidationError keeps its codes and the names of its fields, by which a form finds them.
-    """
-
-    def changed(part: Any) -> Any:
-        match part:
-            case ["plain", value]:
-                return ["plain", change(value)]
-            case ["validation", ["dict", fields], code, params]:
-                return ["validation", ["dict", [[name, changed(errors)] for name, errors in fields]], code, params]
-            case ["validation", message, code, params]:
-                return ["validation", changed(message), code, changed(params)]
-            case list():
-                return [changed(item) for item in part]
-            case named.Record():
-                return named.Record(
-                    {name: changed(item) for name, item in part.items()}, part.at_default, part.is_tuple, {}
-                )
-            case dict():  # the other attributes of a record, which have no tags
-                return _with_scalars(part, change)
-        return part
-
-    def recoded(encoded: bytes) -> bytes:
-        return codec.encode(changed(codec.decode(encoded)))
-
-    path, arguments, attributes = codec.decode(state)
-    return codec.encode(
-        [path, list(map(recoded, arguments)), {name: recoded(each) for name, each in attributes.items()}]
-    )
-
-
-def _with_scalars(value: Any, change: Callable[[Any], Any]) -> Any:
-    if isinstance(value, dict):
-        return {key: _with_scalars(item, change) for key, item in value.items()}
-    if type(value) in _COLLECTIONS.values():
-        return type(value)(_with_scalars(item, change) for item in value)
-    return change(value)
-
-
 def _with_text_only(kind: type[Exception], text: str) -> Exception:
     if issubclass(kind, ExceptionGroup):
         return _new_exception(kind, [text, [text]])

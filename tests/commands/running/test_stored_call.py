@@ -1,7 +1,4 @@
-"""A proposed call's secret arguments reach its function, and nothing that is stored (rule: secret arguments).
-
-The node of these tests has feature version 1, so it removes the secrets from a failure instead of encrypting it.
-"""
+"""A proposed call's secret arguments reach its function, and nothing that is stored (rule: secret arguments)."""
 
 import functools
 import json
@@ -13,7 +10,7 @@ from django.core.exceptions import ValidationError
 from django.views.decorators.debug import sensitive_variables
 
 import raftlog
-from raftlog.commands.failures import encode_failure
+from raftlog.commands.failures import describe, encode_failure
 from raftlog.commands.idempotency import idempotency_table
 from raftlog.commands.idempotency.idempotency_key import IdempotencyName
 from raftlog.commands.running.stored_call import without_secrets
@@ -148,22 +145,26 @@ def test_an_argument_that_only_the_callers_release_knows_is_not_stored(leader, d
         (lambda password: ValidationError("%(value)s is weak", params={"value": password}), ValidationError),
     ],
 )
-def test_a_failure_does_not_quote_the_secret(leader, declare, make, kind):
+def test_a_failure_that_quotes_the_secret_reaches_only_its_caller(leader, declare, make, kind):
     def refuse(password: str) -> None:
         raise make(password)
 
-    with pytest.raises(kind, match=HIDDEN):
+    with pytest.raises(kind, match=SECRET):
         declare(refuse, raises=[KeyError, ValidationError]).propose(SECRET)
     assert not is_in_log(leader, SECRET.encode())
 
 
-@pytest.mark.parametrize("secret", ["password", "common"])
-def test_a_secret_that_is_a_word_leaves_a_message_as_it_is(leader, declare, secret):
-    def refuse(password: str) -> None:
-        raise ValidationError("This password is too common.")
+def scheduled_failure(command, error, **arguments):
+    """Return what is stored of a scheduled call's failure, which is not encrypted, because an operator reads it."""
+    call = Call(bytes(HEADER_BYTES) + codec.encode_command("any", arguments))
+    assert call.is_scheduled
+    return without_secrets(command, call, FAILED, describe(command, error, is_scheduled=True)[0])[1]
 
-    with pytest.raises(ValidationError, match="This password is too common"):
-        declare(refuse, raises=[ValidationError]).propose(secret)
+
+@pytest.mark.parametrize("secret", ["password", "common"])
+def test_a_secret_that_is_a_word_leaves_a_message_as_it_is(declare, secret):
+    stored = scheduled_failure(declare(sign_up), ValueError("This password is too common."), password=secret)
+    assert b"This password is too common" in stored
 
 
 @pytest.mark.parametrize(
@@ -182,19 +183,22 @@ def test_a_failure_does_not_quote_the_secret_in_another_form(leader, declare, se
     def refuse(private_key: str) -> None:
         raise make(private_key)
 
+    stored = scheduled_failure(declare(sign_up), make(secret), password=secret)
+    assert not any(part in stored for part in (b"swordfish", b"horse", b"staple"))
     with pytest.raises((CommandFailed, KeyError, ValidationError)):
         declare(refuse, raises=[KeyError, ValidationError]).propose(secret)
     assert not any(is_in_log(leader, part) for part in (b"swordfish", b"horse", b"staple"))
 
 
-def test_a_failure_does_not_carry_a_secret_number(leader, declare):
+def test_a_failure_with_a_secret_number_is_encrypted(leader, declare):
     @sensitive_variables("pin")
     def refuse(pin: int, attempts: int) -> None:
         raise KeyError(pin, attempts)
 
     with pytest.raises(KeyError) as raised:
-        declare(refuse, raises=[KeyError]).propose(4711, 3)
-    assert raised.value.args == (HIDDEN, 3)
+        declare(refuse, raises=[KeyError]).propose(471_147_114_711, 3)
+    assert raised.value.args == (471_147_114_711, 3)
+    assert not is_in_log(leader, codec.encode(471_147_114_711))
 
 
 @pytest.mark.parametrize("secret", ["password", "password1", "weak"])
