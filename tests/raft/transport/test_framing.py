@@ -4,13 +4,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from websockets.frames import Frame, Opcode
-from websockets.server import ServerProtocol
 
 from raftlog.exceptions.transport import FrameRefused, HandshakeRefused
 from raftlog.raft.transport.close_codes import BAD_FRAME, FRAME_TOO_LARGE, WRONG_SECRET
 from raftlog.raft.transport.frames import MAX_FRAME_BYTES
 from raftlog.raft.transport.framing import LengthPrefix
-from raftlog.raft.transport.websocket import WebSocketClient
+from tests.raft.transport.websocket_pair import connected, frame
 
 
 @given(st.lists(st.binary(max_size=20)), st.integers(1, 30))
@@ -27,18 +26,6 @@ def test_an_oversized_local_frame_is_refused_by_its_header() -> None:
     assert reader.decode(reader.encode(bytes(MAX_FRAME_BYTES + 1))[:6]) == []
     assert isinstance(reader.error, FrameRefused)
     assert reader.error.code == FRAME_TOO_LARGE
-
-
-def connected() -> tuple[WebSocketClient, ServerProtocol]:
-    client, server = WebSocketClient("ws://host/", None), ServerProtocol()
-    server.receive_data(client.encode())
-    server.send_response(server.accept(server.events_received()[0]))  # type: ignore[arg-type]
-    client.decode(b"".join(server.data_to_send()))
-    return client, server
-
-
-def frame(opcode: Opcode, data: bytes = b"", *, fin: bool = True) -> bytes:
-    return Frame(opcode, data, fin).serialize(mask=False)
 
 
 def test_fragments_are_joined_and_a_ping_between_them_is_answered() -> None:

@@ -21,7 +21,7 @@ from tests.raft.transport.conftest import SECRET, Answers, EchoNode, channel_to,
 from tests.raft.transport.echo_requests import Echo, GetEchoStatus, Stall
 from tests.raft.transport.faulty_relay import REQUESTS, RESPONSES, FaultyRelay
 from tests.raft.transport.messages import append
-from tests.raft.transport.test_framing import connected, frame
+from tests.raft.transport.websocket_pair import connected, frame
 from tests.waiting import wait_until
 
 LONG = 120.0  # seconds; no test waits for so long if the rule holds
