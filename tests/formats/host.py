@@ -11,6 +11,7 @@ import zipfile
 from pathlib import Path
 
 from raftlog.operations.divergence.requests import GetRunningHashes
+from raftlog.raft.log.data_directory import DATABASE
 from tests import services
 from tests.formats import ROOT, WRITTEN_AT
 from tests.hosts import HostCluster
@@ -112,6 +113,7 @@ def store(vendor, target):
         contents = made.contents(last)
         made.node.stop(BOUND)
         made.node.log_file.unlink()
+        forget_location(directory / "a" / "raft" / DATABASE, vendor)
         files = sorted(filter(Path.is_file, directory.rglob("*")))
         for path in files:
             for local in (ROOT, directory, sys.prefix):
@@ -120,6 +122,14 @@ def store(vendor, target):
             archive.writestr("contents.json", json.dumps(contents))
             for path in files:
                 archive.write(path, path.relative_to(directory))
+
+
+def forget_location(path, vendor):
+    """Keep only the location of the database that holds on every machine: SQLite's relative path."""
+    if vendor == "sqlite":
+        path.write_text(json.dumps(json.loads(path.read_text())[-1:]) + "\n")
+    else:
+        path.unlink()
 
 
 def unpack(source, directory, prefix):
