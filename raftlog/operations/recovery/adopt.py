@@ -24,7 +24,7 @@ from django.db import connections
 
 from raftlog import parts
 from raftlog.apply.administration import administration_of
-from raftlog.apply.key_counters import USED_KEYS_VIEW
+from raftlog.apply.key_counters import NEW_TABLES_VIEW, USED_KEYS_VIEW
 from raftlog.apply.state_machine import DatabaseStateMachine
 from raftlog.apply.transactions.table_schema import OWN_TABLES
 from raftlog.conf import Settings
@@ -166,7 +166,7 @@ def _reverting_own_apps(alias: str) -> list[str]:
     """Return SQL that undoes the migrations of _own_apps(). `migrate` could not, because it would need the cluster."""
     tables = [model._meta.db_table for app in _own_apps() for model in app.get_models()]
     statements = [f"DROP TABLE IF EXISTS {table}" for table in tables]
-    statements.append(f"DROP VIEW IF EXISTS {USED_KEYS_VIEW}")
+    statements += [f"DROP VIEW IF EXISTS {view}" for view in (USED_KEYS_VIEW, NEW_TABLES_VIEW)]
     if any(table == "django_migrations" for _, table in inspect_database(alias).tables):
         statements += [f"DELETE FROM django_migrations WHERE app = '{app.label}'" for app in _own_apps()]
     return statements

@@ -10,6 +10,9 @@ from django.db import connection, migrations, models
 from django.db.migrations.loader import MigrationLoader
 from django.db.models.signals import post_migrate
 
+from raftlog.apply.administration import administration_of
+from raftlog.conf import current_settings
+from raftlog.operations.recovery.adopt import leave
 from tests.contrib.backups.site import REPLACE, create, release, site
 
 __all__ = ["site"]  # the fixture
@@ -113,6 +116,16 @@ def test_a_table_that_a_failed_migration_has_committed_is_raised_too(project):
         project.migrate()
     project.migrate("--fake")
     assert insert() == USED + 1
+
+
+def test_leaving_drops_both_views(project):
+    project.write([create_model()], [project.seed()])
+    project.migrate("1")
+    leave(current_settings(), "stamp")
+    with administration_of(connection).querying() as query:
+        catalog = "sqlite_master" if connection.vendor == "sqlite" else "(SELECT viewname FROM pg_views) AS v (name)"
+        views = {name for (name,) in query(f"SELECT name FROM {catalog}")}
+    assert not views & {"raftlog_usedkeys", "raftlog_newtables"}
 
 
 def test_a_migrate_in_steps_waits_for_the_last_data_migration(project):
