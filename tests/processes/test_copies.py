@@ -133,6 +133,25 @@ def test_without_a_node_a_copy_takes_the_log_only_once_it_is_confirmed_as_moved(
         assert_refused(original, "shell", "-c", BUY)
 
 
+@pytest.mark.parametrize("engine", ["sqlite3", LONG_POSTGRESQL])
+def test_the_original_is_no_copy_while_data_dir_still_names_an_earlier_trial(engine, tmp_path):
+    with make_cluster(engine, 1, tmp_path) as cluster:
+        begin(cluster)
+        original, first, second = cluster["a"], str(tmp_path / "first"), str(tmp_path / "second")
+        trial = with_copy(original)
+        trial.manage("raft", "init", "--copy", first, "--noinput")
+
+        forgetful = copy.copy(original)
+        for data_dir in first, str(tmp_path / "deleted"):
+            forgetful.environment = original.environment | {"RAFTLOG_DATA_DIR": data_dir}
+            with pytest.raises(RaftlogError, match="cannot be told from the original"):
+                forgetful.manage("raft", "init", "--copy", second, "--noinput")
+        original.shell(BUY)
+        assert original.shell(STOCK) == "9"
+
+        trial.manage("raft", "init", "--copy", second, "--noinput")  # it no longer belongs to the site's cluster
+
+
 @pytest.mark.long("clusters")
 @pytest.mark.parametrize("engine", ENGINES)
 def test_an_empty_database_is_filled_and_becomes_the_real_one(engine, tmp_path):
