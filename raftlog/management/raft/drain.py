@@ -24,7 +24,6 @@ exit codes:
 """
 
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
@@ -83,7 +82,7 @@ def run(options: dict[str, Any], output: Output) -> None:
     (settings.data_dir / END_STREAMS).unlink(missing_ok=True)  # of a command that was killed
     if options["undo"]:
         if not options["force"]:
-            _refuse_unapplied(settings)
+            _refuse_unapplied(settings, options["timeout"])
         unmark(RealFileSystem(), str(settings.data_dir), DRAINED)
         output.line(f"waiting until {settings.node_id} is ready; if it takes long, `manage.py raft status` says why")
         wait_until(partial(_why_not_ready, settings))
@@ -102,16 +101,29 @@ def run(options: dict[str, Any], output: Output) -> None:
     output.result({"node_id": settings.node_id, "drained": not options["undo"]})
 
 
-def _refuse_unapplied(settings: Settings) -> None:
-    """A host that has just restarted may have yet to apply the entries of a `migrate` that ran elsewhere."""
+def _refuse_unapplied(settings: Settings, timeout: float) -> None:
+    """Raise CommandError if migrations are missing once this host has caught up, which may take `timeout` seconds.
+
+    A host that has just restarted may have yet to apply a `migrate` that ran elsewhere, or to fill a new database.
+    """
     alias = settings.database
     if not (is_marked(settings.data_dir, DRAINED) and unapplied_migrations(alias)):
         return
-    with suppress(RaftlogError), linearizable():
-        pass
+    _wait_until(timeout, partial(_why_behind, settings))
     if text := describe_unapplied(alias, unapplied_migrations(alias)):
         raise CommandError(
             f"{settings.node_id} stays drained, because its requests could fail. {text} Or pass --force."
+        )
+
+
+def _why_behind(settings: Settings) -> str:
+    try:
+        with linearizable():
+            return ""
+    except RaftlogError as error:
+        return (
+            f"{settings.node_id} stays drained, because its database has not caught up ({error}). See `manage.py raft "
+            "status`, or raise --timeout."
         )
 
 
