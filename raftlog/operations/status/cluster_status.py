@@ -38,7 +38,7 @@ class ClusterStatus:
     Attributes:
         leader_id: The leader's `NODE_ID`, or None if no leader has responded.
         members: The permanent members, without temporary learners.
-        can_write: Whether there is a leader, and a majority of the voters responds.
+        can_write: Whether there is a leader, and a majority of the voters responds and is in contact with it.
         problems: What `raft status` reports about the cluster as a whole.
     """
 

@@ -18,7 +18,7 @@ from raftlog.operations.status.diagnosis import (
     diagnose,
     merge_diverged,
 )
-from raftlog.operations.status.extensions import PART_SUMMARY, reported_parts
+from raftlog.operations.status.extensions import PART_SUMMARY, declaration_of, reported_parts
 from raftlog.operations.status.lost_majority import abandoned_cluster
 from raftlog.operations.status.reach import Errors
 from raftlog.operations.status.report import (
@@ -124,7 +124,9 @@ def summarize(answers: dict[str, StatusAnswer], here: str, known: NodeStatus, se
     report.voters_up = sum(row.up for row in rows if row.node_id in voters)
     report.majority = report.voters_up > len(voters) // 2
     has_writer = leader is not None and not failing_primary(report)
-    report.can_write = has_writer and report.voters_answering > len(voters) // 2
+    out_of_contact = {each.node_id for each in found if declaration_of(each.name, report).is_out_of_contact}
+    in_contact = {node_id for node_id in voters if node_id in statuses} - out_of_contact
+    report.can_write = has_writer and len(in_contact) > len(voters) // 2
     is_healthy = has_writer and report.majority
     report.exit_code = UNREACHABLE if not statuses else HAS_LEADER if is_healthy else NO_LEADER
     if is_healthy:

@@ -34,6 +34,13 @@ def test_the_nodes_that_need_a_silent_connection_are_not_up(silent_links, leader
     assert not any(each.steps for each in report.conditions)
 
 
+@pytest.mark.parametrize(("silent_links", "can_write"), [("ba", True), ("ba bc", False)])
+def test_writes_need_a_majority_whose_connections_work(silent_links, can_write):
+    report = report_with(silent_links, leader="b")
+    assert report.can_write is can_write
+    assert "writes still succeed" not in report.health
+
+
 def test_a_node_that_hangs_is_not_blamed_on_the_others():
     leader = status("b", role="leader")
     leader["members"]["c"]["is_silent"] = True
