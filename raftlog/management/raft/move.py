@@ -40,6 +40,7 @@ from raftlog.operations.moving.plan import Action, Plan, TableMove, models_to_mo
 from raftlog.operations.moving.shared_default import reasons_against_returning
 from raftlog.operations.moving.skipped_migrations import refuse_skipped_changes
 from raftlog.operations.moving.tables import labels_of
+from raftlog.operations.recovery.copies import refuse_copy
 from raftlog.utils import hints
 from raftlog.utils.staleness import local_reads
 
@@ -95,6 +96,7 @@ def try_out(settings: Settings, options: dict[str, Any], output: Output) -> None
 
 
 def move(settings: Settings, options: dict[str, Any], output: Output) -> None:
+    refuse_copy(settings)  # the first step may write only to 'default', which the log does not guard
     resumed = resume_interrupted()
     for alias, tables in resumed.items():
         output.line(f"Finished the interrupted move of {', '.join(tables)} to {alias!r}.")

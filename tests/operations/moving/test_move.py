@@ -317,3 +317,14 @@ def test_the_rows_of_an_interrupted_migrate_are_not_taken_for_the_projects(proje
     )
 
     assert project.evaluate(NAMES, after=f"call_command(*{MOVE})") == ["a", "b", "d"]
+
+
+@pytest.mark.long("integration")
+def test_a_copy_of_the_replicated_database_leaves_default_alone(project):
+    copy = project.directory / "copy.sqlite3"
+    with closing(sqlite3.connect(project.directory / "b.sqlite3")) as source, closing(sqlite3.connect(copy)) as target:
+        source.backup(target)
+    project.append("project_settings.py", f"DATABASES['replicated']['NAME'] = {str(copy)!r}\n")
+
+    assert "raft repair --moved" in project.manage(*MOVE, code=1)
+    assert in_default(project, "SELECT count(*) FROM shop_hook") == [(3,)]
