@@ -114,6 +114,7 @@ nav:
           - Commands: internals/commands.md
           - Reads: internals/reads.md
           - Storage: internals/storage.md
+          - Releases: internals/releases.md
           - SQLite: internals/sqlite.md
           - PostgreSQL: internals/postgresql.md
       - Threads: internals/threads.md

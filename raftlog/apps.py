@@ -9,6 +9,7 @@ from django.apps import AppConfig
 from django.db import connections
 from django.db.models.signals import post_migrate, pre_migrate
 
+from raftlog.client.loaded_release import note_loaded_release
 from raftlog.conf import query_caches
 from raftlog.conf.platforms import IS_WINDOWS, require_unix
 
@@ -48,6 +49,7 @@ class RaftlogConfig(AppConfig):
         if not IS_WINDOWS:
             call_before_serving(_prepare_runserver)
             in_flight.track_requests()
+            note_loaded_release()
         pre_migrate.connect(record_with_migrations, sender=self)
         pre_migrate.connect(track_data_migrations, sender=self)
         pre_migrate.connect(former_models.begin, sender=self)

@@ -32,6 +32,7 @@ LONG_PARTS = (
     "endurance",
     "integration",
     "planted-bugs",
+    "releases",
     "scenarios",
     "setups",
     "storages",

@@ -13,6 +13,7 @@ from raftlog.apply.transactions.write_set import Upkeep, WriteSet, encode_write_
 from raftlog.client import effects, freshness
 from raftlog.client.actor import current_actor
 from raftlog.client.freshness import Freshness, ReadTables
+from raftlog.client.holds import open_transaction
 from raftlog.client.open_work import OpenWork
 from raftlog.client.rejections import conflict, too_large
 from raftlog.client.transaction_log import TransactionLog
@@ -79,8 +80,9 @@ class BaseTransaction(ABC):
     # A node that is asked to stop waits for an application's transaction (rule: graceful shutdown)
 
     def _delay_shutdown(self) -> None:
+        """Call this before the transaction takes any lock, because it waits while the node holds back new work."""
         if self._open_work is None and not self.log.is_inline:
-            self._open_work = OpenWork()
+            self._open_work = open_transaction()
 
     def _allow_shutdown(self) -> None:
         work, self._open_work = self._open_work, None

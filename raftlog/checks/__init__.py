@@ -60,6 +60,7 @@ LATE_DEPENDENCIES: Final = {
     "daphne": "daphne",
     "OpenSSL": "pyopenssl",
     "prometheus_client": "prometheus_client",
+    "psutil": "psutil",
     "rich": "rich",
     "twisted": "twisted",
     "websockets": "websockets",

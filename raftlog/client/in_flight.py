@@ -14,7 +14,7 @@ from django.core.signals import request_finished, request_started
 from django.urls import get_urlconf
 
 from raftlog.client import open_requests
-from raftlog.client.open_work import OpenWork, is_locked, own_data_dir
+from raftlog.client.open_work import OpenWork, has_work, own_data_dir
 from raftlog.client.request_name import NO_PATTERN, request_name
 from raftlog.raft.log.markers import DRAINED, END_STREAMS, REQUESTS, STOPPING, is_marked
 
@@ -79,11 +79,7 @@ def current_request() -> object:
 
 def has_requests(data_dir: Path) -> bool:
     """Return whether a process is serving a request at this moment. Raises OSError."""
-    try:
-        with (data_dir / REQUESTS).open("rb") as file:
-            return is_locked(file.fileno())
-    except FileNotFoundError:
-        return False
+    return has_work(data_dir, REQUESTS)
 
 
 def must_end_streams() -> bool:

@@ -47,6 +47,9 @@ class OpenRequests:
     def discard(self, request: object) -> None:
         self._began_at.pop(request, None)
 
+    def has_any(self) -> bool:
+        return bool(self._began_at)
+
     def _start(self, data_dir: Path) -> None:
         if self._running.acquire(blocking=False):
             with suppress(RuntimeError):  # the interpreter is exiting

@@ -67,6 +67,15 @@ def is_locked(descriptor: int) -> bool:
     return False
 
 
+def has_work(data_dir: Path, marker: str) -> bool:
+    """Return whether any work holds its lock on a marker at this moment. Raises OSError."""
+    try:
+        with (data_dir / marker).open("rb") as file:
+            return is_locked(file.fileno())
+    except FileNotFoundError:
+        return False
+
+
 @block
 def delay_shutdown() -> Iterator[None]:
     """Make this host's node wait for the end of a block before it stops, for at most `SHUTDOWN_TIMEOUT` seconds.

@@ -15,6 +15,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from raftlog.client import propose
+from raftlog.client.holds import is_in_transaction, open_transaction, wait_while_held
 from raftlog.client.session import ANSWER_GRACE, ClientSession
 from raftlog.client.waits import Wait, WaitEvent, owner
 from raftlog.exceptions import NotProposed, RaftlogError
@@ -72,6 +73,8 @@ class HeldWriteLock:
         self.thread = threading.current_thread()
         self._pid = os.getpid()
         self._renewed_at = 0.0
+        # A single statement and a migration hold the lock without a transaction that the node could see.
+        self._open_work = None if is_in_transaction() else open_transaction()
         # Why the lock was lost, or "". Once set, the reason stays.
         self.loss = ""
         # Whether the grant counts as a confirmed read. A leader that has been deposed unawares can still grant a lock.
@@ -144,6 +147,8 @@ class HeldWriteLock:
 
     def release(self) -> None:
         was_released, self.is_released = self.is_released, True
+        if self._open_work is not None:
+            self._open_work.end()
         if not was_released and self._pid == os.getpid():  # after a fork, the lock is the parent's
             if not self._is_used:
                 self.session.forget(self.sequence)
@@ -190,6 +195,7 @@ class ClusterWriteLocks:
 
     def take(self, user: object, timeout: float, leader_timeout: float, *, is_schema_lock: bool) -> HeldWriteLock:
         """Take a lock for as long as `user` exists. Raises DatabaseLocked, NotProposed."""
+        wait_while_held()  # before the timeout begins
         gives_up_at = clock.monotonic() + timeout
         if not self._asking.acquire(timeout=timeout):
             raise locked(f"{MAX_REQUESTS} threads of this process are waiting for the write lock", timeout)

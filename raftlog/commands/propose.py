@@ -14,6 +14,7 @@ from raftlog.apply.introspection import is_inside_transaction
 from raftlog.apply.port import BackendPort
 from raftlog.client import data_migrations, effects
 from raftlog.client.actor import needs_user
+from raftlog.client.holds import await_while_held, wait_while_held
 from raftlog.client.in_command import in_command
 from raftlog.client.propose import MAX_TIMEOUT, EntryProposal, inline_proposer
 from raftlog.client.refusals import proposal_failure, refusal_of
@@ -50,6 +51,8 @@ def propose(command: CommandFunction, arguments: dict[str, Any], proposal_id: st
     seconds = _timeout_of(command, options.get("timeout"))
     if not proposal_id:
         overload.refuse_during_pause(command, seconds)
+    if _can_be_held(command, options):
+        wait_while_held()
     entry = _entry(command, arguments, captured, **options)
     with effects.proposing(), forks.using_node:
         with Wait(WaitEvent.COMMIT, command=command.name):
@@ -75,6 +78,8 @@ async def apropose(command: CommandFunction, arguments: dict[str, Any], proposal
             await asyncio.sleep(0)  # or a task that retries at once would keep all others from running
             raise
     captured = await _acheck_and_capture(command)
+    if _can_be_held(command, options):
+        await await_while_held()
     entry = _entry(command, arguments, captured, **options)
     with effects.proposing(), forks.using_node:
         with Wait(WaitEvent.COMMIT, command=command.name):
@@ -85,6 +90,11 @@ async def apropose(command: CommandFunction, arguments: dict[str, Any], proposal
             with _hooks_wait(command):
                 await ended.wait_async(timeout)
         return value_of(outcome)
+
+
+def _can_be_held(command: CommandFunction, options: dict[str, Any]) -> bool:
+    """A caller's own timeout covers every wait, a lock must be renewed in time, and the node waits for hooks."""
+    return options.get("timeout") is None and not (command.is_internal or in_hook.get())
 
 
 def _check_and_capture(command: CommandFunction) -> Captured:

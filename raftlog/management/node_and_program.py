@@ -23,6 +23,7 @@ from msgspec.structs import replace
 from raftlog.conf import current_settings
 from raftlog.management.wrapped import STOP_SIGNALS, Inherited, WrappedCommand, wrapping
 from raftlog.node.node import Node
+from raftlog.node.releases.launch import Launch
 from raftlog.node.run import FAILED
 from raftlog.node.worker.fork_server import close_database_connections, flush_output
 from raftlog.utils import clock
@@ -38,8 +39,16 @@ type Say = Callable[[str], None]
 type RunNode = Callable[[Callable[[Node], None]], int]
 
 
-def run_with_program(run_node: RunNode, command: Sequence[str], say: Say) -> int:
+def run_with_program(run_node: RunNode, command: Sequence[str], launch: Launch, say: Say) -> int:
     """Return the exit code of `raft run`. Call this in the main thread. The node's process leaves by an exception."""
+
+    def run_as_child(to_parent: socket.socket) -> int:
+        to_parent.set_inheritable(False)
+        launch.handover.parent_socket = to_parent.fileno()
+        return run_node(lambda node: _ParentWatch(node, to_parent, command[0], say).start())
+
+    if launch.handover.parent_socket is not None:  # this is the node's process, which has restarted for a release
+        return run_as_child(socket.socket(fileno=launch.handover.parent_socket))
     close_database_connections()
     flush_output()
     to_node, to_parent = socket.socketpair()
@@ -53,8 +62,9 @@ def run_with_program(run_node: RunNode, command: Sequence[str], say: Say) -> int
             if inherited.stdout is not None:
                 os.dup2(2, inherited.stdout, inheritable=False)  # the node must not get it back while it exits
             signal.signal(signal.SIGTERM, signal.SIG_DFL)  # the parent stops the node with it, even if it was ignored
+            launch.handle_hangups()
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
-            sys.exit(run_node(lambda node: _ParentWatch(node, to_parent, command[0], say).start()))
+            sys.exit(run_as_child(to_parent))
         to_parent.close()
         with to_node, closing(_Events(inherited.forwarded_signals)) as events:
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
@@ -164,6 +174,8 @@ class _Parent:
                     program.terminate()
                 for number in self._wait():
                     program.forward(number)
+                    if number == signal.SIGHUP:
+                        self._signal_child(self._node_pid, number)
         supervisor.returncode = self._exit_codes[supervisor.pid]  # Popen must not wait for it again
         return node_failure or self._exit_codes[supervisor.pid]
 

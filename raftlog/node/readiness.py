@@ -18,7 +18,16 @@ from raftlog.node.shared_trouble import GetHostCondition, HostCondition, affects
 from raftlog.operations.status.report import NodeStatus
 from raftlog.operations.status.requests import FollowDrainMarker
 from raftlog.raft.consensus.quorum import VoteResult, vote_result
-from raftlog.raft.log.markers import CREATED_ALONE, DRAINED, OPEN_WORK, REQUESTS, STOPPING, is_marked, mark
+from raftlog.raft.log.markers import (
+    CREATED_ALONE,
+    DRAINED,
+    OPEN_WORK,
+    REQUESTS,
+    STOPPING,
+    TRANSACTIONS,
+    is_marked,
+    mark,
+)
 from raftlog.raft.server.component import Component
 from raftlog.raft.server.node_request import (
     SendToPeer,
@@ -76,8 +85,8 @@ class Readiness(Component):
         self._has_failed_to_read = False
 
     def start(self) -> None:
-        mark(self._settings.data_dir, REQUESTS)
-        mark(self._settings.data_dir, OPEN_WORK)
+        for marker in (REQUESTS, TRANSACTIONS, OPEN_WORK):
+            mark(self._settings.data_dir, marker)
         with contextlib.suppress(OSError):
             (self._settings.data_dir / STOPPING).unlink()  # of a node that was killed while it waited
         self.follow_marker(FollowDrainMarker())

@@ -9,7 +9,7 @@ from typing import Final
 
 from raftlog.client.open_work import is_locked
 from raftlog.conf import Settings
-from raftlog.raft.log.markers import OPEN_WORK, REQUESTS, STOPPING, mark
+from raftlog.raft.log.markers import EARLIER_TRANSACTIONS, OPEN_WORK, REQUESTS, STOPPING, TRANSACTIONS, mark
 from raftlog.raft.server.consensus_state import ConsensusState
 from raftlog.utils import clock
 from raftlog.utils.log_fields import log_fields
@@ -20,7 +20,12 @@ POLL_INTERVAL: Final = 0.02  # seconds
 # Seconds after the end of the work that was open at first, in which further work is still waited for. A web server
 # that stops also serves the requests that it has queued. One that keeps running may never be idle.
 LATE_WORK: Final = 1.0
-DESCRIPTIONS: Final = {REQUESTS: "requests", OPEN_WORK: "transactions, locks or delay_shutdown() blocks"}
+DESCRIPTIONS: Final = {
+    REQUESTS: "requests",
+    TRANSACTIONS: "transactions",
+    EARLIER_TRANSACTIONS: "transactions",
+    OPEN_WORK: "locks or delay_shutdown() blocks",
+}
 
 
 class GracefulShutdown:
@@ -98,7 +103,7 @@ class _WorkSoFar:
         kinds = [DESCRIPTIONS[marker] for marker, descriptor in self._descriptors.items() if is_locked(descriptor)]
         if self._writes & self._pending_writes():
             kinds.append("writes")
-        return " and ".join(kinds)
+        return " and ".join(dict.fromkeys(kinds))
 
     def _pending_writes(self) -> set[bytes]:
         """Return the keys of commands and single statements, which lock no marker. None can finish without a leader."""

@@ -9,7 +9,8 @@ import pytest
 from tests.architecture.source import ROOT
 
 INTERNALS = ROOT / "docs" / "internals"
-PAGES = [INTERNALS / f"{name}.md" for name in ("raft", "commands", "reads", "storage", "sqlite", "postgresql")]
+NAMES = ("raft", "commands", "reads", "storage", "releases", "sqlite", "postgresql")
+PAGES = [INTERNALS / f"{name}.md" for name in NAMES]
 CITED_TEST = re.compile(r"([\w/]+\.py)::(\w+)")
 CITED = re.compile(r"\b[Rr]ules?: ([a-z' -]+(?:, [a-z' -]+)*)(?=[).;])")
 

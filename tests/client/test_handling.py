@@ -69,7 +69,7 @@ NOT_IN_VIEWS = {
     "ConfigurationChangeRefused",
     *("ApplyStopped", "InvalidEntry", "ProtocolViolation", "SnapshotError", "StorageError", "TransportError"),
     *("ChangeUnconfirmed", "ProcessTimeout", "RecoveryError", "RequestFailed", "SurvivorError"),
-    *("NoLog", "TableRewritten", "WrongSignature"),
+    *("CheckFailed", "NoLog", "TableRewritten", "WrongSignature"),
 }
 
 

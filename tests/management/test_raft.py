@@ -110,7 +110,7 @@ def started(monkeypatch):
     """run_node does not run: it says that it is ready, and notes its settings."""
     started = []
 
-    def run_node(settings, application, requests, *, on_ready, on_waiting):
+    def run_node(settings, application, requests, launch, *, on_ready, on_waiting):
         started.append((settings, application))
         on_ready()
         return 0

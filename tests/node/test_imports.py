@@ -58,8 +58,8 @@ def run(tmp_path_factory):
     [
         pytest.param(WSGI, 175, {*ONLY_FOR_QUERIES, "raftlog.commands.function"}, id="web server"),
         pytest.param(MANAGE.format("raft --help"), 170, ONLY_FOR_QUERIES, id="raft --help"),
-        pytest.param(MANAGE.format("check"), 195, ONLY_FOR_QUERIES, id="check"),
-        pytest.param(CLIENT, 350, set(), id="first query and command"),
+        pytest.param(MANAGE.format("check"), 197, ONLY_FOR_QUERIES, id="check"),
+        pytest.param(CLIENT, 353, set(), id="first query and command"),
     ],
 )
 def test_a_process_loads_a_limited_number_of_raftlogs_modules(run, program, limit, unused):

@@ -5,6 +5,9 @@ Ctrl-C. It then lets this host's open requests, transactions and locks finish, f
 until another Ctrl-C, and a leader transfers leadership. Run one node per host; other processes (gunicorn, Celery, the
 shell) send their writes through that node.
 
+The node runs your commands, so it follows a new release of the project: once a web server on its host has loaded that,
+or on SIGHUP, the node checks the release, waits for its turn and for open transactions, and restarts in place.
+
 With a program after `--`, one command runs a whole container. The program starts once the node is ready, and receives
 the signals. The node stops after the program has ended. If the node ends first, the program is terminated. Only the
 program writes to standard output. Under systemd, set KillMode=mixed.
@@ -60,6 +63,8 @@ from raftlog.management.output import Output, render_condition
 from raftlog.management.start_refusal import refusal, refusal_message
 from raftlog.management.supervisor import NOT_STARTED
 from raftlog.node.node import Node
+from raftlog.node.releases.check import describe_release
+from raftlog.node.releases.launch import CHECK_OPTION, Launch
 from raftlog.node.run import keep_last_end, run_node
 from raftlog.node.temporary_identity import become_temporary
 from raftlog.operations.ask import is_listening
@@ -81,6 +86,7 @@ FRESH_READS = True  # this subcommand serves the project's ASGI application
 def add_arguments(parser: CommandParser) -> None:
     parser.add_argument("--bind", metavar="HOST:PORT", help="where to listen, instead of BIND or ADDRESS")
     parser.add_argument("--temporary", action="store_true", help="join as a temporary learner, and leave at the end")
+    parser.add_argument(CHECK_OPTION, action="store_true", help=argparse.SUPPRESS)
     parser.add_argument(
         "program", nargs=argparse.REMAINDER, metavar="-- PROGRAM", help="a program to run once the node is ready"
     )
@@ -89,13 +95,19 @@ def add_arguments(parser: CommandParser) -> None:
 def run(options: dict[str, Any], output: Output) -> int:
     if os.getpid() == 1:  # the kernel discards a signal for which a container's first process has no handler
         signal.signal(signal.SIGTERM, lambda number, _: os._exit(128 + number))
+    launch = Launch()
     program = program_of(options)
+    if launch.is_restart or not program:  # otherwise the program must first learn whether SIGHUP is ignored
+        launch.handle_hangups()
     settings = checked_settings(options)
+    if options["check_release"]:
+        site_application()
+        print(describe_release(settings))  # noqa: T201 - Output would wrap the line
+        return 0
+    serving = partial(serve, settings, launch, output)
     if program:
-        return run_with_program(
-            partial(serve, settings, output), program, lambda text: output.note(f"raft run: {text}")
-        )
-    return serve(settings, output, lambda node: None)
+        return run_with_program(serving, program, launch, lambda text: output.note(f"raft run: {text}"))
+    return serving(lambda node: None)
 
 
 def checked_settings(options: dict[str, Any]) -> conf.Settings:
@@ -130,7 +142,7 @@ def program_of(options: dict[str, Any]) -> list[str]:
     return program
 
 
-def serve(settings: conf.Settings, output: Output, on_listening: Callable[[Node], None]) -> int:
+def serve(settings: conf.Settings, launch: Launch, output: Output, on_listening: Callable[[Node], None]) -> int:
     """Run the node in this process, and return its exit code."""
 
     def on_ready(*_: object) -> None:
@@ -155,7 +167,8 @@ def serve(settings: conf.Settings, output: Output, on_listening: Callable[[Node]
         pages = LinkedPages(settings)
         site = pages.beside(site_application())
         loggers.ensure_output()
-        return run_node(settings, site, handlers_of(pages, DefaultProbe()), on_ready=on_ready, on_waiting=output.line)
+        handlers = handlers_of(pages, DefaultProbe())
+        return run_node(settings, site, handlers, launch, on_ready=on_ready, on_waiting=output.line)
     except DirectoryInUse:
         raise  # another node is running here, so there is no exit reason to record for `raft status`
     except (RaftlogError, OSError, DatabaseError) as error:

@@ -48,14 +48,22 @@ def may_have_unapplied(label: str, applied: Applied) -> bool:
 
 
 def unapplied_migrations(alias: str) -> list[str]:
-    """Return names such as "shop.0002_flag", first those of the apps that have tables there. Empty if unknown."""
+    """Like find_unapplied(), but return [] if that is unknown."""
     try:
-        applied = applied_migrations(alias) or set()
-        if not any(may_have_unapplied(app.label, applied) for app in apps.get_app_configs()):
-            return []
-        migrations = MigrationLoader(None, ignore_no_migrations=True).graph.nodes
+        return find_unapplied(alias)
     except (*UNREADABLE, *BROKEN_MIGRATIONS):
         return []
+
+
+def find_unapplied(alias: str) -> list[str]:
+    """Return names such as "shop.0002_flag", first those of the apps that have tables there.
+
+    Raises UNREADABLE and BROKEN_MIGRATIONS.
+    """
+    applied = applied_migrations(alias) or set()
+    if not any(may_have_unapplied(app.label, applied) for app in apps.get_app_configs()):
+        return []
+    migrations = MigrationLoader(None, ignore_no_migrations=True).graph.nodes
     missing = [
         key
         for key, migration in migrations.items()

@@ -21,8 +21,15 @@ CREATED_ALONE: Final = "created_alone"
 DRAINED: Final = "drained"
 # Each HTTP request on this host holds a shared lock on this file (client/in_flight.py).
 REQUESTS: Final = "requests"
-# So does each transaction and each delay_shutdown() block on this one (client/open_work.py).
+# So does each delay_shutdown() block on this one (client/open_work.py).
 OPEN_WORK: Final = "open_work"
+# And each transaction on the first of these, which the node may rename to the second (node/releases/work.py).
+TRANSACTIONS: Final = "transactions"
+EARLIER_TRANSACTIONS: Final = "earlier_transactions"
+# New transactions and calls wait until this file's modification time (client/holds.py).
+HOLD: Final = "hold"
+# Each web process describes its release in this file, which is therefore not empty (client/loaded_release.py).
+WEB_RELEASE: Final = "web_release"
 # The node has been waiting to stop for a while, so the web servers end their streams of server-sent events.
 STOPPING: Final = "stopping"
 # `raft drain` creates these two while it waits. The first tells the web servers to end streams of server-sent events,

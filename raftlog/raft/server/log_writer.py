@@ -27,7 +27,7 @@ from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.consensus")
 
-Impairment = Literal["damaged", "database_unavailable", "commits_fail", "busy", "drained"]
+Impairment = Literal["damaged", "database_unavailable", "commits_fail", "busy", "drained", "release"]
 
 
 class LogWriter:

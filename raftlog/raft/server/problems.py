@@ -31,6 +31,8 @@ class WarningCode(StrEnum):
     SEPARATE_CLUSTER = "separate_cluster"
     CANNOT_JOIN = "cannot_join"
     LISTENS_ON_LOOPBACK = "listens_on_loopback"
+    FORMER_RELEASE = "former_release"
+    RELEASE_FAILS = "release_fails"  # likewise, because the new one does not start
     FETCHING_SNAPSHOT = "fetching_snapshot"
     MAY_DIFFER = "may_differ"  # this host's database, or that of a peer
     UNREADABLE_ROWS = "unreadable_rows"

@@ -210,9 +210,10 @@ class Transaction(BaseTransaction):
         if self.applies_log:
             self._begin_applying()
             return
-        with Wait(WaitEvent.PRIMARY):
-            begun = self._begin(f"{self._connection_modes()} {modes}", writes=writes)
-        self._note_open(begun)
+        with self._opening():
+            with Wait(WaitEvent.PRIMARY):
+                begun = self._begin(f"{self._connection_modes()} {modes}", writes=writes)
+            self._note_open(begun)
         begun.session.use_schema_version(begun.schema_version)
 
     def open_or_confirm(self, *, writes: bool) -> None:
@@ -226,12 +227,22 @@ class Transaction(BaseTransaction):
 
     def open_for_single_write(self) -> bool:
         """Like ensure_open(), but send nothing. Returns False if that is not possible (rule: single writes)."""
-        with Wait(WaitEvent.PRIMARY), _noting_failure(writes=True):
-            begun = self.router.reuse_for_single_write()
-        if begun is None:
-            return False
-        self._note_open(begun)
-        return True
+        with self._opening():
+            with Wait(WaitEvent.PRIMARY), _noting_failure(writes=True):
+                begun = self.router.reuse_for_single_write()
+            if begun is not None:
+                self._note_open(begun)
+        return begun is not None
+
+    @contextmanager
+    def _opening(self) -> Iterator[None]:
+        """Show the node a transaction from before its BEGIN, and withdraw that unless the block opens it."""
+        self._delay_shutdown()
+        try:
+            yield
+        finally:
+            if self.state is not State.OPEN:
+                self._allow_shutdown()
 
     def _connection_modes(self) -> str:
         """Return the modes that psycopg would add to a BEGIN, which psycopg sends only outside autocommit mode."""
@@ -257,7 +268,6 @@ class Transaction(BaseTransaction):
 
     def _note_open(self, begun: Begun) -> None:
         self.current.begin(begun)
-        self._delay_shutdown()
         self._began_at = clock.monotonic()
         self._node_watch = NodeWatch(self.log, begun.session, self._parameters)
         self._activity = reporter.add(Wait(None, str(begun.session.pid)))

@@ -134,9 +134,9 @@ class Transaction(BaseTransaction):
 
     def begin(self, *, is_immediate: bool) -> None:
         """Begin an application's transaction. Raises like start_writing(), and then leaves no transaction open."""
-        self.state = State.BEGUN
         if not self.belongs_to_node:
             self._delay_shutdown()
+        self.state = State.BEGUN
         self.is_immediate = is_immediate
         self.starts_work = True
         if (work := effects.current()) is not None:

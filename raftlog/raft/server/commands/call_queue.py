@@ -213,14 +213,21 @@ class CallQueue:
 
     # After an attempt
 
-    def update(self, report: Report, now: float) -> None:
-        """Keep what the attempt at the last batch has found out."""
+    def update(self, report: Report, now: float, *, expects_release: bool = False) -> None:
+        """Keep what the attempt at the last batch has found out.
+
+        If the leader `expects_release`, a call that it cannot take waits for the next leader for as long as it can.
+        """
         if not self._batch:  # the leader has changed
             return
         self._charge(report, now)
         for call in report.calls:
             if call.key in self._calls:
                 self._update_call(call, report.durations, now)
+        for key in self._calls.keys() & report.unsupported.keys():
+            queued = self._calls[key]
+            not_before = queued.call.give_up_at if expects_release else 0.0
+            queued.call = replace(queued.call, failure=report.unsupported[key], not_before=not_before)
         self._pause_blocked_calls(report, now)
         for key in self._calls.keys() & report.obsolete:
             self._remove(key)

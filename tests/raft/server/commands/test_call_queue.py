@@ -39,6 +39,16 @@ def test_a_call_leaves_at_its_latest_deadline(queue):
     assert take(queue, now=20.0) == [1, 3]
 
 
+@pytest.mark.parametrize(("expects_release", "fails_at"), [(False, 0.0), (True, 9.0)])
+def test_a_call_that_the_leader_cannot_take_waits_only_for_an_expected_release(queue, expects_release, fails_at):
+    take(queue)
+    queue.answered(payload(sequence)[KEY] for sequence in (2, 3))
+    queue.update(Report(unsupported={payload(1)[KEY]: b"failure"}), now=0.0, expects_release=expects_release)
+    if expects_release:
+        assert (take(queue, fails_at - 0.1), queue.next_retry(0.0)) == ([], fails_at)
+    assert [call.failure for call in queue.take(fails_at)] == [b"failure"]
+
+
 def test_a_call_that_is_resent_while_it_runs_is_answered_again(queue):
     """Its sender may have applied the first entry before it sent the call again."""
     take(queue)
