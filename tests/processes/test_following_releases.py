@@ -301,12 +301,12 @@ def count_listening_voters(site, counts, leaving):
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("engine", ENGINES)
 def test_three_hosts_follow_twenty_releases_and_no_request_fails(engine, tmp_path, capsys):
-    count, seconds = int(os.environ.get("RAFTLOG_RELEASES", 20)), []
+    seconds = []
     with DeployedSite(engine, 3, tmp_path) as site:
         site.start().visit()
         hosts, restarts, listening, leaving = list(site.cluster), 0, [], threading.Event()
         threading.Thread(target=count_listening_voters, args=[site, listening, leaving], daemon=True).start()
-        for turn in range(count):
+        for turn in range(20):
             is_at_once, by_link, is_broken = turn % 3 != 2, turn % 2 == 1, turn % 7 == 5
             adds = [["schedule"], ["command"] * is_at_once, ["migration"], [], ["command"] * is_at_once][turn % 5]
             appendix = {"shop/commands.py": BROKEN_FOR_THE_NODE} if is_broken else None
