@@ -30,7 +30,7 @@ from raftlog.conf.derived_keys import (
     short_django_secrets,
 )
 from raftlog.conf.engines import is_postgresql
-from raftlog.conf.locations import default_data_dir, is_installed
+from raftlog.conf.locations import DEFAULT_NAME, SeveralLogs, default_data_dir, is_installed
 from raftlog.conf.problems import SettingsError, SettingsProblem
 from raftlog.conf.temporary import FILE_NAME, TemporaryIdentity, read_identity
 from raftlog.utils.durations import in_seconds
@@ -249,7 +249,14 @@ class Reader:
                 hint = f"Write the full path. A node that has used this value has its log in {Path(given).absolute()}."
                 self.problem("E004", "DATA_DIR", message, hint)
             return Path(given)
-        if is_installed(default := default_data_dir(alias)):
+        try:
+            default = default_data_dir(alias)
+        except SeveralLogs as error:
+            message = f"DATA_DIR is not set, and several releases have a log for DATABASES[{alias!r}]: {error}."
+            hint = "Stop the node, and move the one that it used last beside the file to which NAME links."
+            self.problem("E004", "DATA_DIR", message, hint)
+            return Path(DEFAULT_NAME)
+        if is_installed(default):
             message = f"DATA_DIR would be {default}, among the installed packages, where an upgrade can delete it."
             self.problem("E004", "DATA_DIR", message, "Set RAFTLOG_DATA_DIR or RAFTLOG['DATA_DIR'] to another path.")
         return default

@@ -4,6 +4,8 @@ from contextlib import closing
 
 from raftlog.apply.metadata.position import check_position
 from raftlog.conf import Settings
+from raftlog.conf.locations import sqlite_file
+from raftlog.exceptions.storage import StorageError
 from raftlog.operations.recovery.copies import refuse_copy
 from raftlog.raft.consensus.log import RaftLog
 from raftlog.raft.log.data_directory import HARD_STATE, METADATA, check_identity, load_metadata
@@ -16,6 +18,7 @@ from raftlog.snapshots.unreplicated import inspect_database, refuse_unreplicated
 
 def check_before_opening(settings: Settings) -> None:
     """Refuse a database before the node creates the data directory, or asks another process to release it."""
+    _refuse_missing_volume(settings)
     if (settings.data_dir / METADATA).exists():
         refuse_copy(settings)
     else:
@@ -27,8 +30,20 @@ def check_start(settings: Settings, storage: Storage | None = None) -> None:
 
     A node passes the `storage` that it has opened. Raises DatabaseNotAdopted, StorageError, DatabaseError, OSError.
     """
+    _refuse_missing_volume(settings)
     refuse_copy(settings)
     check_database(settings, storage)
+
+
+def _refuse_missing_volume(settings: Settings) -> None:
+    """Raise StorageError if the database links into a missing directory, where the node would start afresh."""
+    file = sqlite_file(settings.database)
+    if file is None or file.resolve().parent.is_dir():
+        return
+    if link := next((path for path in (file, *file.parents) if path.is_symlink() and not path.exists()), None):
+        raise StorageError(
+            f"{link} is a link, and {file.resolve().parent} does not exist. Mount or create that directory"
+        )
 
 
 def check_database(settings: Settings, storage: Storage | None) -> None:

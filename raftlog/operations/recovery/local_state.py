@@ -135,7 +135,8 @@ def _absolute(path: str | Path | None) -> str:
 def _is_data(path: Path, settings: Settings) -> bool:
     """Return whether `path` is neither raftlog's, nor shared, nor part of the project's code."""
     data_dir = settings.data_dir.absolute()
-    if path.parent == data_dir.parent and re.fullmatch(rf"{re.escape(data_dir.name)}([-.].*)?", path.name):
+    is_beside_log = path.parent.resolve() == data_dir.parent.resolve()
+    if is_beside_log and re.fullmatch(rf"{re.escape(data_dir.name)}([-.].*)?", path.name):
         return False
     if str(path) == _absolute(django_settings.STATIC_ROOT):
         return False
