@@ -8,7 +8,7 @@ class StorageError(RaftlogError):
 
 
 class StorageFailed(StorageError):
-    """A write or fsync failed. The state of the disk is now unknown, so this process must stop."""
+    """A write or fsync failed, or the files are gone. The state of the disk is unknown, so this process must stop."""
 
 
 class DiskFull(StorageError):

@@ -195,5 +195,8 @@ class CrashFile:
         self._disk._call(f"sync {self._path}")
         self._inode.sync()
 
+    def is_at(self, path: str) -> bool:
+        return True  # nothing but the node changes a simulated directory
+
     def close(self) -> None:
         pass

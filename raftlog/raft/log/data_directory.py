@@ -25,7 +25,7 @@ from zlib import crc32
 
 import msgspec
 
-from raftlog.exceptions.storage import IdentityMismatch, LogDamaged
+from raftlog.exceptions.storage import IdentityMismatch, LogDamaged, StorageFailed
 from raftlog.raft.log.filesystem import FileSystem
 
 FORMAT: Final = 1
@@ -68,6 +68,15 @@ def damaged(path: str, what: str, *, offset: int | None = None, entries: str = "
     error = LogDamaged(f"{place}: {what}.{cost} {WHAT_TO_DO}")
     error.path, error.offset, error.what, error.entries = path, offset, what, entries
     return error
+
+
+def gone(path: str) -> StorageFailed:
+    """Build the error for a file that the running node would no longer find after a restart (rule: files in place)."""
+    return StorageFailed(
+        f"{path} was deleted, moved or replaced while the node was running, so no disk would keep further writes. "
+        "If DATA_DIR was moved, move it back. Otherwise `manage.py raft run` says how to recover. Keep DATA_DIR "
+        "outside the directories that a deployment replaces or cleans"
+    )
 
 
 def replace_file(filesystem: FileSystem, path: str, data: bytes, *, mode: int | None = None) -> None:

@@ -51,6 +51,9 @@ class File(Protocol):
     def sync(self) -> None:
         """Make everything written to this file durable (fdatasync). After an OSError the file must not be used."""
 
+    def is_at(self, path: str) -> bool:
+        """Return whether `path` names this file now, with one system call. Any thread may ask. Raises OSError."""
+
     def close(self) -> None:
         """Close the file. Idempotent. No other thread may be using the file, because the descriptor may be reused.
 
@@ -116,6 +119,7 @@ class RealFile:
         # From here to `_size`, the file is preallocated but unwritten. Only the writing thread changes this.
         self._written_end = written_end
         self._size = size
+        self._identity = os.fstat(descriptor)
 
     def reserve(self) -> None:
         """Preallocate a new file, so that appends cannot run out of space. Raises OSError."""
@@ -163,6 +167,12 @@ class RealFile:
 
     def sync(self) -> None:
         _sync_data(self._descriptor)
+
+    def is_at(self, path: str) -> bool:
+        try:
+            return os.path.samestat(os.stat(path), self._identity)
+        except FileNotFoundError, NotADirectoryError:
+            return False
 
     def close(self) -> None:
         descriptor, self._descriptor = self._descriptor, -1

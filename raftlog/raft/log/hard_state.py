@@ -9,7 +9,7 @@ from typing import Final
 
 from raftlog.exceptions.storage import StorageFailed
 from raftlog.raft.consensus.state import HardState
-from raftlog.raft.log.data_directory import HARD_STATE, damaged
+from raftlog.raft.log.data_directory import HARD_STATE, damaged, gone
 from raftlog.raft.log.filesystem import File, FileSystem
 from raftlog.raft.log.slots import SlotFile, Slots
 
@@ -33,12 +33,19 @@ class DurableHardState:
             raise StorageFailed(self._failure)
         try:
             self._file.save(hard_state)
+            self.check_in_place()
         except OSError as error:
             self._failure = (
                 f"{self._file.path}: the hard state could not be saved: {error}. The process must stop. Restart it "
                 "after fixing the disk"
             )
             raise StorageFailed(self._failure) from error
+
+    def check_in_place(self) -> None:
+        """Reject all further saves unless the file is at its path. Thread-safe. Raises StorageFailed, OSError."""
+        if not self._file.file.is_at(self._file.path):
+            self._failure = str(error := gone(self._file.path))
+            raise error
 
     def close(self) -> None:
         self._failure = self._failure or f"{self._file.path} is closed. Writing to it is a bug in raftlog"

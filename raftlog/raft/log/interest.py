@@ -33,7 +33,10 @@ class Interest:
 
     def is_shown(self) -> bool:
         """Return whether another process (or another Interest in this one) is waiting."""
-        descriptor = self._open()
+        try:
+            descriptor = self._open()
+        except FileNotFoundError, NotADirectoryError:
+            return False  # the directory is gone, and the owner must still be able to stop its node
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:

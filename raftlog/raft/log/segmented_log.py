@@ -9,8 +9,9 @@ Invariants:
    after the write has returned.
 4. After an OSError the log rejects all writes, because a failed fsync cannot be retried. The exception is a full disk,
    where the remains of the failed write are zeroed and synced before the next write.
+5. A sync succeeds only if the open segment is still at its path afterwards.
 
-See the rules "one disk writer", "torn or damaged" and "bounded messages".
+See the rules "one disk writer", "torn or damaged", "files in place" and "bounded messages".
 A ValueError is a bug in raftlog, and so is a write to a log that is closed or opened for reading.
 """
 
@@ -27,7 +28,7 @@ from raftlog.exceptions.storage import DiskFull, LogCompacted, LogDamaged, LogTr
 from raftlog.raft.consensus.entries import EntryBatch, Run
 from raftlog.raft.consensus.log_base import LogBase
 from raftlog.raft.consensus.state import TermRun
-from raftlog.raft.log.data_directory import TEMPORARY, damaged, segment_name
+from raftlog.raft.log.data_directory import TEMPORARY, damaged, gone, segment_name
 from raftlog.raft.log.filesystem import SECTOR_BYTES, File, FileSystem
 from raftlog.raft.log.log_base import BaseRecord
 from raftlog.raft.log.record import TRUNCATION, Draft, encode_batch, frame, sectors_for
@@ -182,7 +183,17 @@ class SegmentedLog:
             segment.file.sync()
         except OSError as error:
             raise self._error(segment.path, "synced", error) from error
+        self.check_in_place()
         segment.synced = segment.position
+
+    def check_in_place(self) -> None:
+        """Raise StorageFailed, and reject all further writes, unless the open segment is at its path. Thread-safe."""
+        segment = self._open
+        with self._errors_of(segment.path, "found"):
+            is_in_place = segment.file.is_at(segment.path)
+        if not is_in_place and segment is self._open:  # otherwise the writing thread has just replaced the segment
+            self._failure = str(error := gone(segment.path))
+            raise error
 
     def truncate_from(self, index: int) -> None:
         """Remove the entries from `index` on, with one record and one sync."""
@@ -255,6 +266,7 @@ class SegmentedLog:
         self._remove(unneeded)
 
     def _save_base(self, base: LogBase, oldest: int) -> None:
+        self.check_in_place()  # segments are removed next, by their paths
         with self._errors_of(self._base.path, "written", may_be_full=True):
             self._base.save(BaseRecord(base, oldest))
 
@@ -367,6 +379,7 @@ class SegmentedLog:
 
     def _create(self, sequence: int, first_index: int, oldest: int, sectors: int) -> OpenSegment:
         """Create a segment under a temporary name. Raises DiskFull or StorageFailed."""
+        self.check_in_place()  # a new segment would be in place even in a directory that has replaced this one
         path = f"{self._directory}/{segment_name(sequence, first_index)}"
         with self._errors_of(path, "created", may_be_full=True):
             file = create_segment(self._filesystem, self._directory, sequence, first_index, oldest, sectors)
@@ -418,6 +431,7 @@ class SegmentedLog:
                 zero_sectors(segment.file, start, end)
         with self._errors_of(segment.path, "synced"):
             segment.file.sync()
+        self.check_in_place()
         segment.synced = segment.position
         self._unclean.clear()
 

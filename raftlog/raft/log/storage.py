@@ -21,6 +21,7 @@ from raftlog.raft.log.data_directory import (
     Metadata,
     check_identity,
     damaged,
+    gone,
     load_metadata,
     save_metadata,
     segment_name,
@@ -68,6 +69,15 @@ class Storage:
         with _storage_errors(self.directory):
             save_metadata(self.filesystem, self.directory, metadata)
         self.metadata = metadata
+
+    def check_in_place(self) -> None:
+        """Raise StorageFailed unless the directory still has this node's files (rule: files in place). Thread-safe."""
+        self.log.check_in_place()
+        with _storage_errors(self.directory):
+            self.hard_state.check_in_place()
+        for name in (METADATA, BASE, LOCK):
+            if not self.filesystem.exists(path := f"{self.directory}/{name}"):
+                raise gone(path)
 
     def close(self) -> None:
         """Release the directory. Idempotent. Nothing may be written afterwards."""
