@@ -4,11 +4,15 @@ import os
 import re
 import subprocess
 from collections.abc import Iterable, Mapping
+from pathlib import Path
 from typing import Final, NamedTuple
 
 from django.conf import settings as django_settings
 from django.core.exceptions import ImproperlyConfigured
 
+from raftlog.conf import Settings
+from raftlog.conf.locations import sqlite_file
+from raftlog.contrib.deploy.release_link import through_link
 from raftlog.utils import program
 
 ALWAYS: Final = re.compile(r"RAFTLOG_\w+|DJANGO_\w+|PYTHONPATH|PG(HOST|PORT|USER|PASSWORD|PASSFILE|SERVICE|SSL\w+)")
@@ -50,6 +54,24 @@ def service_environment(names: Iterable[str]) -> ServiceEnvironment:
         "Pass --env NAME for each environment variable that is read there."
     )
     return ServiceEnvironment(variables, [note] if per_process else [])
+
+
+def for_every_release(variables: Mapping[str, str], settings: Settings) -> dict[str, str]:
+    """Return the variables with their paths leading through the release's link.
+
+    A path to the data stays as it is, because the next release would not have those files.
+    """
+    data = [settings.data_dir, sqlite_file(settings.database), django_settings.MEDIA_ROOT]
+    real_paths = [Path(path).resolve() for path in data if path]
+
+    def convert(name: str, part: str) -> str:
+        leads_to_data = os.path.isabs(part) and any(path.is_relative_to(Path(part).resolve()) for path in real_paths)
+        return part if leads_to_data and name != "PYTHONPATH" else through_link(part)
+
+    return {
+        name: os.pathsep.join(convert(name, part) for part in value.split(os.pathsep))
+        for name, value in variables.items()
+    }
 
 
 def _differing(one: Mapping[str, str], other: Mapping[str, str]) -> set[str]:

@@ -85,6 +85,13 @@ def unit_path(value: str) -> str:
 
 
 @register.filter
+def unit_string(value: str) -> str:
+    """Quote a value for a systemd setting that substitutes no variables."""
+    escaped = unit_path(value).replace('"', '\\"')
+    return f'"{escaped}"'
+
+
+@register.filter
 def unit_command(arguments: list[str]) -> str:
     """Quote a command line for systemd (systemd.service(5))."""
     words = [unit_path(word).replace("$", "$$").replace('"', '\\"') for word in arguments]

@@ -4,6 +4,7 @@ Requests go from HAProxy to nginx on one of the hosts, which serves files itself
 """
 
 import ipaddress
+import os
 import sys
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -19,6 +20,7 @@ from django.urls import is_valid_path
 from raftlog.apply.port import BackendPort
 from raftlog.conf import Settings
 from raftlog.conf.addresses import parse_address
+from raftlog.contrib.deploy.release_link import lasting_path, through_link
 from raftlog.contrib.deploy.sandbox import sandbox
 from raftlog.contrib.deploy.task_workers import TASK_STOP_TIMEOUT, task_workers
 from raftlog.operations.recovery.local_state import local_media_root
@@ -92,21 +94,22 @@ def plan(settings: Settings, members: Mapping[str, str], choices: Choices) -> di
         refuse_local_databases(settings, choices)
     common = common_plan(settings, choices)
     gunicorn = gunicorn_arguments(f"127.0.0.1:{here.web_port}", choices.workers, common["request_timeout"])
+    command = [through_link(word) for word in program.argv()]
     return common | {
         "variable": choices.name.replace("-", "_"),
         "hosts": hosts,
         "here": here,
         "listen_address": _bracketed(settings.bind[0]),
-        "directory": str(Path.cwd()),
-        "environment_file": str(choices.output / f"{choices.name}.env"),
-        "program": list(program.argv()),
-        "node_command": [*program.argv(), "raft", "run"],
+        "directory": through_link(Path.cwd()),
+        "environment_file": str(lasting_path(choices.output / f"{choices.name}.env")),
+        "program": command,
+        "node_command": [*command, "raft", "run"],
         "stop_timeout": round(settings.shutdown_timeout) + NODE_STOP_TIMEOUT,
-        "web_command": [sys.executable, *gunicorn],
+        "web_command": [through_link(sys.executable), *gunicorn],
         "uses_postgresql": connections[settings.database].vendor == "postgresql",
         "uses_tls": settings.uses_tls,
         "client_certificate": f"/etc/haproxy/{choices.name}-probe.pem" if settings.uses_tls and settings.tls_ca else "",
-        "media_root": local_media_root(),
+        "media_root": through_link(local_media_root()),
         "max_body_size": choices.max_body_size,
         "static": _served("STATIC", settings, is_wanted=True),
         "media": _served("MEDIA", settings, is_wanted=choices.serve_media),
@@ -206,7 +209,8 @@ def _served(kind: str, settings: Settings, *, is_wanted: bool | None) -> Served 
         return None
     if not (is_wanted if is_wanted is not None else not _is_routed(url)):
         return None
-    directory = Path(getattr(django_settings, f"{kind}_ROOT")).resolve()
+    root = os.path.abspath(getattr(django_settings, f"{kind}_ROOT"))
+    directory = Path(root).resolve()
     database = connections[settings.database]
     sqlite_file = [database.settings_dict["NAME"]] if database.vendor == "sqlite" else []
     # As static files, uploads would be served without the headers that keep them from running as pages.
@@ -216,7 +220,7 @@ def _served(kind: str, settings: Settings, *, is_wanted: bool | None) -> Served 
             raise ImproperlyConfigured(
                 f"{kind}_ROOT ({directory}) contains {path}, which nginx would publish. Use a directory of its own."
             )
-    return Served(url, f"{directory}/")
+    return Served(url, f"{through_link(root)}/")
 
 
 def _path_of_site(kind: str) -> str:

@@ -5,7 +5,8 @@ output lists the commands that do. The files always include Prometheus alert rul
 installed, a service for `db_worker`.
 
 By default, the files are for systemd, nginx and HAProxy, and you run this on each host. The units, the nginx
-configuration and the environment file are for this host. The other two files are the same on all hosts.
+configuration and the environment file are for this host. The other two files are the same on all hosts. If each
+release has its own directory, run this in the link that you switch, such as `current`. The files then name that link.
 
 With --kubernetes or --compose, run this once, on any machine. These support only SQLite. The image must have `sh`,
 `python` and gunicorn, and the project in its working directory.
@@ -42,13 +43,15 @@ from raftlog.conf.addresses import parse_address
 from raftlog.conf.weak_keys import check_keys
 from raftlog.contrib.deploy import containers
 from raftlog.contrib.deploy.containers import ContainerChoices
-from raftlog.contrib.deploy.environment import service_environment
+from raftlog.contrib.deploy.environment import for_every_release, service_environment
 from raftlog.contrib.deploy.files import render_files
 from raftlog.contrib.deploy.plan import HTTP_OFFSET, WEB_OFFSET, Choices, plan
+from raftlog.contrib.deploy.release_link import USUAL_NAME, find_link
 from raftlog.contrib.deploy.task_workers import task_worker_notes, task_workers
 from raftlog.management.confirm import add_noinput_argument, confirm
 from raftlog.management.output import Output
 from raftlog.middleware import ServiceUnavailableMiddleware
+from raftlog.operations.data_location import data_dir_warning
 from raftlog.operations.recovery.local_state import is_media_shared, local_media_root
 from raftlog.operations.status.collect import in_directory
 from raftlog.operations.status.probe_paths import PING
@@ -90,7 +93,7 @@ CONTAINER_FORMATS: Final = FORMATS | {
 
 
 class Deployment(NamedTuple):
-    files: dict[str, str]  # name -> content
+    files: dict[str, str]  # name in the output directory, or absolute path -> content
     steps: dict[str, list[str]]  # heading -> commands
     notes: list[str]
 
@@ -147,7 +150,9 @@ def run(options: dict[str, Any], output: Output) -> None:
     for path, text in paths.items():
         _write(path, text)
     output.result({"files": list(paths), "steps": steps, "notes": notes})
-    output.line(f"Wrote {', '.join(files)} to {directory}", style="green")
+    for parent in dict.fromkeys(path.parent for path in paths):
+        names = [path.name for path in paths if path.parent == parent]
+        output.line(f"Wrote {', '.join(names)} to {parent}", style="green")
     for where, commands in steps.items():
         output.line("\n    ".join([f"\n{where}:", *commands]))
     for note in notes:
@@ -161,10 +166,18 @@ def _for_systemd(settings: Settings, options: dict[str, Any]) -> Deployment:
     members = settings.members | {node_id: each.address for node_id, each in in_directory(settings).members.items()}
     planned = plan(settings, members, choices)
     environment = service_environment(options["env"])
+    files = render_files(planned, for_every_release(environment.variables, settings))
+    files[planned["environment_file"]] = files.pop(f"{choices.name}.env")
     return Deployment(
-        render_files(planned, environment.variables),
+        files,
         _postgresql_steps(settings, members, choices) | _systemd_steps(planned, choices),
-        [*environment.notes, *_notes(settings, choices), *_balancer_notes(choices), *_systemd_notes(planned)],
+        [
+            *environment.notes,
+            *_notes(settings, choices),
+            *_balancer_notes(choices),
+            *_systemd_notes(planned),
+            *_release_notes(settings, planned),
+        ],
     )
 
 
@@ -216,7 +229,7 @@ def _given(options: dict[str, Any], target: str, formats: Mapping[str, tuple[str
     """Return the choices that were made. Raises CommandError if one is invalid, or if `target` would ignore it."""
     names = [field.name for field in dataclasses.fields(ContainerChoices)]
     given = {name: options[name] for name in names if options[name] is not None}
-    given.setdefault("name", re.sub(r"[^a-z0-9]+", "-", Path.cwd().name.lower()).strip("-") or "site")
+    given.setdefault("name", _default_name())
     for name, value in given.items():
         option = "--" + name.replace("_", "-")
         if name in TARGETS_OF and target not in TARGETS_OF[name]:
@@ -229,6 +242,14 @@ def _given(options: dict[str, Any], target: str, formats: Mapping[str, tuple[str
             if not re.fullmatch(pattern, str(value), re.ASCII):
                 raise CommandError(f"{option} is {str(value)!r}. Use {wanted}.")
     return given | {"output": Path(options["output"]).absolute()}
+
+
+def _default_name() -> str:
+    """Return a name made from the working directory's or, in a release's own directory, from the one above its link."""
+    directory, link = Path.cwd(), find_link()
+    if link and link.release == directory:
+        directory = link.path.parent if link.path.name == USUAL_NAME else link.path
+    return re.sub(r"[^a-z0-9]+", "-", directory.name.lower()).strip("-") or "site"
 
 
 def _default_user() -> str:
@@ -305,7 +326,7 @@ def _systemd_steps(planned: Mapping[str, Any], choices: Choices) -> dict[str, li
 
 
 def _notes(settings: Settings, choices: Choices) -> Iterator[str]:
-    yield f"{choices.name}.env stays in this directory and can hold secrets. Keep it out of version control."
+    yield f"{choices.name}.env stays where it was written, and can hold secrets. Keep it out of version control."
     if not _has_gunicorn():
         yield "The web server needs gunicorn {0}.{1} or newer: pip install 'gunicorn>={0}.{1}'".format(*GUNICORN)
     if django_settings.DEBUG:
@@ -338,6 +359,18 @@ def _systemd_notes(planned: Mapping[str, Any]) -> Iterator[str]:
             "With TLS_CA, the nodes require a client certificate. Put one, with its key, in "
             f"{planned['client_certificate']} on the balancer."
         )
+
+
+def _release_notes(settings: Settings, planned: Mapping[str, Any]) -> Iterator[str]:
+    if link := find_link():
+        yield f"The files name {link.path} instead of {link.release}, so the services follow it to each release."
+        if link.inside(planned["environment_file"]) is not None:
+            yield (
+                f"The services cannot start without {planned['environment_file']}. If a deployment deletes that "
+                "directory, pass --output with one that outlasts the releases."
+            )
+    if warning := data_dir_warning(settings):
+        yield warning
 
 
 def _container_notes(settings: Settings, choices: Choices) -> Iterator[str]:
