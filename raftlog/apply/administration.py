@@ -54,6 +54,10 @@ class Administration(ABC):
     def check_integrity(self) -> tuple[str, list[str]]:
         """Run the database's own checks. Returns what was checked, and a sentence for each problem."""
 
+    def commits_after_position(self, query: Query) -> int:
+        """PostgreSQL: count the entries whose rows the primary has committed, but not yet its applied index."""
+        return 0
+
     def blocking_sessions(self, pids: list[str]) -> dict[str, list[str]]:
         """PostgreSQL: return the sessions that block each of these sessions on the primary."""
         return {}

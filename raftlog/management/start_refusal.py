@@ -13,7 +13,7 @@ from raftlog.management.output import in_plain_text
 from raftlog.operations.recovery.elsewhere import find_member
 from raftlog.operations.status.conditions import describe_condition, steps_for_temporary_learner
 from raftlog.raft.log.data_directory import METADATA
-from raftlog.snapshots.unreplicated import members_ever
+from raftlog.snapshots.unreplicated import members_ever, newest_entry
 
 # Maps each startup error to the condition in operations/status/conditions.py that explains how to fix that error.
 CONDITIONS: Final[dict[type, str]] = {
@@ -40,6 +40,8 @@ def refusal(settings: conf.Settings, error: Exception) -> tuple[str, str, str]:
     member = next((each for each in settings.members if each != settings.node_id), settings.node_id)
     if condition == "log_lost":
         condition, member = _after_lost_log(settings, member)
+    if condition == "all_logs_may_be_lost":
+        reason += _describe_newest_entry(settings)
     if isinstance(error, DatabaseNotAdopted):
         reason, founder = error.found, find_member(settings)
         if founder is not None:
@@ -50,7 +52,8 @@ def refusal(settings: conf.Settings, error: Exception) -> tuple[str, str, str]:
 def _after_lost_log(settings: conf.Settings, member: str) -> tuple[str, str]:
     """Return the condition and the member that can help. Adopting a copy of a larger cluster would split it."""
     if founder := find_member(settings):
-        return "log_lost", founder.node_id
+        is_member = founder.lists_this_host or settings.is_temporary
+        return "log_lost" if is_member else "not_adopted_here", founder.node_id
     try:
         members = members_ever(settings.database)
     except DatabaseError:
@@ -59,7 +62,15 @@ def _after_lost_log(settings: conf.Settings, member: str) -> tuple[str, str]:
         return "only_log_lost", member
     if member == settings.node_id:  # the cluster has grown beyond MEMBERS
         member = next((each for each in members if each != member), member)
-    return "log_lost", member
+    return "log_lost" if settings.is_temporary or not members else "all_logs_may_be_lost", member
+
+
+def _describe_newest_entry(settings: conf.Settings) -> str:
+    """Return the sentence by which the operator finds the host with the newest rows."""
+    try:
+        return f". Its database reaches entry {newest_entry(settings.database)}"
+    except DatabaseError as error:
+        return f". Its database cannot be read ({error})"
 
 
 def condition_of(error: Exception) -> str:

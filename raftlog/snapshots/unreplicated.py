@@ -46,6 +46,14 @@ def inspect_database(alias: str) -> Found:
     return Found(tables, *(applied[0] if applied else ()))
 
 
+def newest_entry(alias: str) -> int:
+    """Return an index up to which the database has the rows of all entries. Raises DatabaseError."""
+    applied_index = inspect_database(alias).applied_index
+    database = administration_of(connections[alias])
+    with database.querying() as query:
+        return applied_index + database.commits_after_position(query)
+
+
 def members_ever(alias: str) -> list[str]:
     """Return the IDs of all members that the database has recorded. Raises DatabaseError."""
     database = administration_of(connections[alias])

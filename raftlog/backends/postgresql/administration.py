@@ -83,6 +83,11 @@ class DatabaseAdministration(Administration):
                     problems.append(f"index {name}: {error}")
         return f"no checksum failures; {len(indexes)} indexes agree with their tables", problems
 
+    def commits_after_position(self, query: Query) -> int:
+        if not query("SELECT WHERE to_regclass('raftlog.markers') IS NOT NULL"):
+            return 0
+        return int(query("SELECT count(*) FROM raftlog.markers")[0][0])
+
     def blocking_sessions(self, pids: list[str]) -> dict[str, list[str]]:
         """The database sessions are on the primary's server.
 

@@ -3,8 +3,8 @@
 Checks the settings, the data directory, the database with its role and pooler, and the address and port on which the
 node listens. The command also contacts every other member using this host's secret key, which reveals a wrong key,
 cluster name or address. A peer that is down is only a warning, because nodes are started one at a time. So is anything
-found that raftlog does not replicate, such as files beside the database and local caches, and a waiting scheduled call
-that this release cannot run.
+found that raftlog does not replicate, such as files beside the database and local caches, a DATA_DIR inside the
+project, and a waiting scheduled call that this release cannot run.
 
 With BACKUP_STORAGE, a small file is saved there, listed, read and deleted. The storage has 30 seconds for that, or
 --timeout if that is longer.
@@ -43,6 +43,7 @@ from raftlog.management.start_refusal import refusal, refusal_message
 from raftlog.node.start_checks import check_start
 from raftlog.operations.ask import fetch_status, is_listening
 from raftlog.operations.certificates import server_tls
+from raftlog.operations.data_location import data_dir_warning
 from raftlog.operations.host_checks import FAILED, OK, PART_HOST_CHECKS, WARNING, MissingLines, Row
 from raftlog.operations.loopback import loopback_problem
 from raftlog.operations.moving import guard
@@ -120,11 +121,13 @@ def certificate_rows(settings: Settings) -> list[Row]:
 
 
 def directory_row(settings: Settings) -> Row:
-    """The data directory, or its nearest existing ancestor, must be writable."""
+    """The data directory, or its nearest existing ancestor, must be writable, and should outlast a deployment."""
     directory: Path = settings.data_dir.absolute()
     existing = next(path for path in (directory, *directory.parents) if path.exists())
     if not existing.is_dir() or not os.access(existing, os.W_OK | os.X_OK):
         return ("directory", FAILED, f"{existing} is not a writable directory. Change its owner, or change DATA_DIR.")
+    if warning := data_dir_warning(settings):
+        return ("directory", WARNING, warning)
     return ("directory", OK, str(directory) if existing == directory else f"{directory} will be created")
 
 
@@ -137,7 +140,10 @@ def database_row(settings: Settings) -> Row:
         if not is_listening(settings):  # a running node has passed, and may apply an entry before it has stored it
             check_start(settings)
     except (RaftlogError, OSError, DatabaseError) as error:
-        return ("database", FAILED, refusal_message(settings, *refusal(settings, error)))
+        condition, reason, member = refusal(settings, error)
+        if condition == "all_logs_may_be_lost":  # this check precedes the nodes' start, so their silence says nothing
+            condition = "log_lost_before_start"
+        return ("database", FAILED, refusal_message(settings, condition, reason, member))
     except CommandError as error:
         return ("database", FAILED, str(error))
     return ("database", OK, f"{alias}: all changes go through the log")

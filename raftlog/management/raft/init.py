@@ -29,13 +29,14 @@ examples:
 # Its tests are in tests/processes/test_setup_paths.py.
 
 import shlex
+from collections.abc import Collection
 from pathlib import Path
 from typing import Any, Final
 
 from django.apps import apps
 from django.conf import settings as django_settings
 from django.core.management.base import BaseCommand, CommandError, CommandParser
-from django.db import connections
+from django.db import DatabaseError, connections
 
 from raftlog.backends.sqlite3.inspection.litestream import litestream_problem
 from raftlog.conf import Settings, current_settings
@@ -62,7 +63,7 @@ from raftlog.operations.recovery.local_state import find_local_state
 from raftlog.operations.recovery.losses import Loss, entries_not_applied
 from raftlog.operations.status.conditions import STOP, describe_condition, raft_step
 from raftlog.operations.status.sections import Step
-from raftlog.snapshots.unreplicated import count_rows, describe_rows, inspect_database
+from raftlog.snapshots.unreplicated import count_rows, describe_rows, inspect_database, members_ever
 from raftlog.utils.program import migrate_command
 
 # Tables that `migrate` populates in any database.
@@ -89,9 +90,10 @@ def run(options: dict[str, Any], output: Output) -> None:
     refuse_running_node(settings)
     BaseCommand().check(databases=[])  # the same checks as `raft run`
     tables = prepare(settings, options, output)
+    former_members = find_former_members(settings)
     configuration = adopt(settings, drill=is_copy)
     output.line(f"Created cluster {configuration.cluster_id} on {settings.node_id} with {len(tables)} tables.", "green")
-    steps = steps_for_copy(settings) if is_copy else next_steps(settings)
+    steps = steps_for_copy(settings) if is_copy else next_steps(settings, former_members)
     output.line("Then:")
     output.show(render_steps(steps))
     output.result(
@@ -153,6 +155,14 @@ def refuse_second_cluster(settings: Settings, tables: list[tuple[str, str]]) -> 
         )
 
 
+def find_former_members(settings: Settings) -> list[str]:
+    """Return the members that the database has recorded, which the adoption forgets."""
+    try:
+        return members_ever(settings.database)
+    except DatabaseError:  # the first releases recorded none
+        return []
+
+
 def steps_for_copy(settings: Settings) -> list[Step]:
     """Return the commands that use the copy. Its only member needs no `raft run`."""
     return [
@@ -161,8 +171,11 @@ def steps_for_copy(settings: Settings) -> list[Step]:
     ]
 
 
-def next_steps(settings: Settings) -> list[Step]:
-    """Return the commands that bring all of MEMBERS into the cluster, each with the host to run it on."""
+def next_steps(settings: Settings, former_members: Collection[str] = ()) -> list[Step]:
+    """Return the commands that bring all of MEMBERS into the cluster, each with the host to run it on.
+
+    `former_members` are those of the database's earlier cluster, whose own databases must be moved aside.
+    """
     here = settings.node_id
     others = {node_id: address for node_id, address in settings.members.items() if node_id != here}
     steps = []
@@ -174,6 +187,8 @@ def next_steps(settings: Settings) -> list[Step]:
         try:
             cluster_id = fetch_status(settings, address).cluster_id
         except RaftlogError, OSError:
+            if node_id in former_members:
+                steps.append(raft_step(node_id, "recover --rejoin"))
             steps.append(raft_step(node_id, "run"))
             continue
         if cluster_id:  # otherwise the node is already waiting to be added

@@ -33,6 +33,7 @@ class RunningMember(NamedTuple):
     settings: Settings
     node_id: str
     address: str
+    lists_this_host: bool = True  # among the members of its cluster
 
     def send[Answer](self, request: NodeRequest[Answer]) -> Answer:
         """Send a request to this node. Raises RaftlogError, OSError."""
@@ -51,8 +52,8 @@ def find_member(settings: Settings) -> RunningMember | None:
     """The first other member that answers and belongs to a cluster."""
     for node_id, address in other_members(settings).items():
         with contextlib.suppress(RaftlogError, OSError):
-            if fetch_status(settings, address).cluster_id:
-                return RunningMember(settings, node_id, address)
+            if (status := fetch_status(settings, address)).cluster_id:
+                return RunningMember(settings, node_id, address, settings.node_id in status.members)
     return None
 
 

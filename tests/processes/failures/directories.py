@@ -55,6 +55,38 @@ def log_is_lost(operator):
     yield "c"
 
 
+@provokes("The data directory was deleted under a running node")
+def log_is_deleted_under_the_node(operator):
+    node = operator.cluster["c"]
+    (kept := node.directory / "kept").mkdir()
+    for file in node.settings.data_dir.glob("*.segment"):
+        file.rename(kept / file.name)
+    assert node.wait(TIMEOUT) == 2
+    node.stop()
+    yield "c"
+    for file in kept.iterdir():
+        file.rename(node.settings.data_dir / file.name)
+
+
+@provokes("Every host has lost its data directory")
+def all_logs_are_lost(operator):
+    cluster = operator.cluster
+    cluster.kill("abc")
+    for node in cluster:
+        shutil.rmtree(node.settings.data_dir)
+    for node in cluster:
+        operator.start_in_vain(node)
+    yield "c"
+    code, output = operator.run(cluster["a"], "python manage.py raft init --adopt")
+    assert code == 0, output
+    operator.steps = [("a", "python manage.py raft run")]
+    for node_id in "bc":
+        operator.steps += [(node_id, f"python manage.py raft {step}") for step in ("recover --rejoin", "run")]
+    operator.steps.append(("a", "python manage.py raft add"))
+    operator.carry_out()
+    operator.steps = []
+
+
 @provokes("An older copy of the data directory was restored")
 def log_is_older(operator):
     node = operator.cluster["c"]
