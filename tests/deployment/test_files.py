@@ -255,6 +255,15 @@ def test_the_sandbox_leaves_the_site_its_directories(settings, monkeypatch):
     assert not sandbox.sandbox(node)["has_private_tmp"]
 
 
+def test_the_sandbox_leaves_the_site_all_its_releases(render, settings, monkeypatch, tmp_path):
+    (release := tmp_path / "releases/1").mkdir(parents=True)
+    (tmp_path / "current").symlink_to(release)
+    monkeypatch.chdir(release)
+    monkeypatch.setattr(sandbox, "READ_ONLY", (str(tmp_path),))
+    unit = render()["my-shop-node.service"]
+    assert (f'"-{tmp_path}/releases"' in unit, "releases/1" in unit) == (True, False)
+
+
 def test_a_project_without_wsgi_gets_the_asgi_worker(render, settings):
     settings.WSGI_APPLICATION, settings.ASGI_APPLICATION = None, "shop.asgi.application"
     assert " shop.asgi:application --worker-class=asgi " in render()["my-shop-web.service"]

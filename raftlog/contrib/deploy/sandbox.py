@@ -10,7 +10,7 @@ from typing import Any, Final
 from django.conf import settings as django_settings
 
 from raftlog.conf import Settings
-from raftlog.contrib.deploy.release_link import find_link, through_link
+from raftlog.contrib.deploy.release_link import USUAL_NAME, find_link, through_link
 
 READ_ONLY: Final = ("/usr", "/etc", "/boot", "/efi")  # under ProtectSystem=full
 TEMPORARY: Final = ("/tmp", "/var/tmp")  # replaced under PrivateTmp=true
@@ -32,13 +32,14 @@ def sandbox(settings: Settings) -> dict[str, Any]:
     has_session_files = django_settings.SESSION_ENGINE.endswith(".file") and not django_settings.SESSION_FILE_PATH
     # A file may be replaced or rotated, which changes its directory.
     directories = {os.path.dirname(path) if os.path.isfile(path) else path for path in written}
-    directories = {through_link(path) for path in directories}
-    if link := find_link():
-        # systemd resolves these paths when the service starts, and the node outlives that release.
+    link = find_link()
+    if link and (link.path.name == USUAL_NAME or link.path.parent in link.release.parent.parents):
+        # systemd resolves the paths when the service starts, and the node goes on to the neighbouring releases.
         directories.add(str(link.release.parent))
+    writable = {through_link(path) for path in directories - set(READ_ONLY) if _is_in(path, READ_ONLY)}
     return {
         "has_private_tmp": not has_session_files and not any(_is_in(path, TEMPORARY) for path in shared),
-        "writable_paths": sorted(path for path in directories - set(READ_ONLY) if _is_in(path, READ_ONLY)),
+        "writable_paths": sorted(writable),
     }
 
 
