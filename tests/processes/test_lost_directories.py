@@ -91,6 +91,9 @@ def test_the_advice_is_to_rejoin_once_a_member_with_a_log_runs(tmp_path):
         cluster.wait_for(lambda found: found["a"], TIMEOUT, "a answers")
         condition = own_condition(lost)
         assert (condition["name"], "--adopt" in condition["advice"]) == ("log_lost", False)
+        assert refusal(lost)["name"] == "log_lost"
+        cluster.kill("a")
+        assert own_condition(lost)["steps"] == []
 
 
 def test_a_process_that_acts_as_the_node_acknowledges_no_write_without_its_directory(make_cluster):
