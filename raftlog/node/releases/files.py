@@ -38,6 +38,18 @@ class ProjectChange(NamedTuple):
     contents: frozenset[tuple[str, bytes]]  # equal for two scans if nothing has changed between them
 
 
+class _ChangeTime(NamedTuple):
+    """When a path has changed. Exact times outrank the others.
+
+    The time of a removal is only known from its directory, which changes again when the web server writes bytecode or
+    a script deletes a former release. The release would then seem later than the web process that has loaded it.
+    """
+
+    is_exact: bool
+    at: float  # Unix time
+    path: str
+
+
 class ProjectFiles:
     """The files as they were when this object was created. Thread-safe.
 
@@ -49,6 +61,7 @@ class ProjectFiles:
 
     def __init__(self, files: Iterable[str], links: dict[str, str], loaded_at: float) -> None:
         self._links = links
+        self._loaded_at = loaded_at
         self._lock = threading.Lock()  # held during a scan, which changes the fields below
         self._latest = {path: (_status_of(path), _digest_of(path)) for path in set(files)}
         self._loaded = {path: digest for path, (_, digest) in self._latest.items()}
@@ -56,6 +69,8 @@ class ProjectFiles:
         self._loaded |= {path: _UNKNOWN for path, time in times.items() if time > loaded_at}
         # The Unix time from which a process that loads the project gets these same files.
         self.written_at = max([0.0, *times.values(), *(_changed_at(link) for link in _links_in(links))])
+        # Each changed file's digest, and when it got that content. A later `touch` or `chown` is no further change.
+        self._changed: dict[str, tuple[bytes, _ChangeTime]] = {}
         self._change: ProjectChange | None = None
         self._scanned_at = -inf
 
@@ -68,22 +83,30 @@ class ProjectFiles:
             return self._change
 
     def _scan(self) -> ProjectChange | None:
-        contents, times = set(), []
         for path, (known_status, digest) in self._latest.items():
             if (status := _status_of(path)) != known_status:
                 digest = _digest_of(path)
                 self._latest[path] = status, digest
-            if digest != self._loaded[path]:
-                contents.add((path, digest))
-                times.append((_changed_at(path), path))
+            if digest == self._loaded[path]:
+                self._changed.pop(path, None)
+            elif path not in self._changed or self._changed[path][0] != digest:
+                self._changed[path] = digest, self._time_of_change(path)
+        contents = {(path, digest) for path, (digest, _) in self._changed.items()}
+        times = [time for _, time in self._changed.values()]
         for path, loaded in self._links.items():
             if (target := os.path.realpath(path)) != loaded:
                 contents.add((path, os.fsencode(target)))
-                times += [(_changed_at(link), link) for link in _links_in([path]) or [path]]
+                links = _links_in([path])
+                times += [_ChangeTime(bool(links), _changed_at(link), link) for link in links or [path]]
         if not contents:
             return None
-        changed_at, path = max(times)
-        return ProjectChange(path, changed_at, frozenset(contents))
+        latest = max(times)
+        return ProjectChange(latest.path, latest.at, frozenset(contents))
+
+    def _time_of_change(self, path: str) -> _ChangeTime:
+        written_at = _written_at(path)
+        is_exact = written_at > self._loaded_at
+        return _ChangeTime(is_exact, written_at if is_exact else _changed_at(path), path)
 
 
 def watched_files() -> Iterator[str]:
@@ -109,9 +132,12 @@ def watched_files() -> Iterator[str]:
         yield from (str(directory / ".env") for directory in Path(path).parents[:3])
     for root in roots:
         yield from _package_files(root)
+    # A directory that contains one of these has logs, uploads or the database, which must not even be opened.
+    with_data = [Path(path).resolve() for path in (*roots, ".", settings.MEDIA_ROOT or ".")]
     for engine in settings.TEMPLATES:
         for directory in engine.get("DIRS", ()):
-            yield from _all_files(os.path.abspath(directory))
+            if not any(path.is_relative_to(Path(directory).resolve()) for path in with_data):
+                yield from _all_files(os.path.abspath(directory))
 
 
 def _is_of_project(module: str, path: str) -> bool:
@@ -156,12 +182,27 @@ def _digest_of(path: str) -> bytes:
     try:
         mode = os.stat(path).st_mode
         if stat.S_ISDIR(mode):
-            names = [name for name in os.listdir(path) if name.removesuffix(".py").isidentifier()]
-            return blake3(ascii(sorted(set(names) - {"__pycache__"})).encode()).digest(16)
+            return blake3(ascii(_module_names(path)).encode()).digest(16)
         # A password manager may provide .env as a named pipe, which would block.
         return blake3(Path(path).read_bytes()).digest(16) if stat.S_ISREG(mode) else _MISSING
     except OSError:
         return _MISSING
+
+
+def _module_names(directory: str) -> list[str]:
+    """Raises OSError."""
+    names = {name for name in os.listdir(directory) if name.removesuffix(".py").isidentifier()}
+    return sorted(names - {"__pycache__"})
+
+
+def _written_at(path: str) -> float:
+    """Return when a file, the target of its link or a directory's latest module was written, or 0 if it is missing."""
+    try:
+        if os.path.isdir(path):
+            return max((_written_at(os.path.join(path, name)) for name in _module_names(path)), default=0.0)
+        return max(os.lstat(path).st_ctime, os.stat(path).st_ctime)
+    except OSError:
+        return 0.0
 
 
 def _changed_at(path: str) -> float:
@@ -174,7 +215,7 @@ def _changed_at(path: str) -> float:
 
 def _times_of_writing(paths: Iterable[str]) -> dict[str, float]:
     """Return when each of the project's own files was written, unless that is in the future, by another clock."""
-    times = {path: _changed_at(path) for path in paths if os.path.isfile(path) and not is_installed(path)}
+    times = {path: _written_at(path) for path in paths if os.path.isfile(path) and not is_installed(path)}
     now = clock.wall_microseconds() / 1e6
     return {path: time for path, time in times.items() if time <= now}
 
