@@ -2,7 +2,7 @@
 
 Django has no signal for that. A process that imports Django's WSGI or ASGI entry point before its settings is a web
 server, as with the wsgi.py and asgi.py of `startproject`, and reports when the app is ready. Any other process reports
-with its first request.
+with its first request, as does one that was loaded before the node's first start.
 """
 
 import hashlib
@@ -62,9 +62,7 @@ def note_loaded_release() -> None:
     is_web_server = _is_web_server()
     is_compared = is_web_server or sys.argv[1:3] == ["raft", "run"]
     _own = LoadedRelease(LOADED_AT, os.path.realpath(named), _digest_settings(named) if is_compared else None)
-    if is_web_server:
-        _report()
-    else:
+    if not (is_web_server and _report()):
         request_started.connect(_report_once)
 
 
@@ -94,8 +92,8 @@ def _report_once(**_: Any) -> None:
         _report()
 
 
-def _report() -> None:
-    """Write the marker, which the node has created, unless it names a process that was loaded later."""
+def _report() -> bool:
+    """Write the marker, unless it names a process that was loaded later. Returns whether the node has created it."""
     with suppress(OSError, ImproperlyConfigured):
         descriptor = os.open(current_settings().data_dir / WEB_RELEASE, os.O_RDWR | os.O_NOFOLLOW)
         with open(descriptor, "r+b") as file:
@@ -106,6 +104,8 @@ def _report() -> None:
                 file.seek(0)
                 file.write(msgspec.json.encode(_own))
                 file.truncate()
+        return True
+    return False
 
 
 def _digest_settings(directory: str) -> dict[str, str]:

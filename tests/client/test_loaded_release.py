@@ -40,6 +40,15 @@ def test_only_a_web_process_reports(tmp_path, name):
     assert (release is not None, bool(release and release.settings)) == (reports, has_settings)
 
 
+@pytest.mark.slow
+def test_a_web_process_that_was_loaded_before_the_nodes_first_start_reports_with_its_first_request(tmp_path):
+    (tmp_path / "raft").mkdir()
+    marker = tmp_path / "raft" / WEB_RELEASE
+    done = run_alone(tmp_path, f"{PROCESSES['wsgi'][0]}\nopen({str(marker)!r}, 'w').close()\n{REQUEST}", apps=[])
+    assert done.returncode == 0, done.stderr
+    assert decode_release(marker.read_bytes()).settings
+
+
 def test_an_older_process_does_not_replace_the_report_of_a_newer_one(tmp_path, settings):
     settings.RAFTLOG = {"DATA_DIR": tmp_path}
     newer = msgspec.json.encode(LoadedRelease(clock.wall_microseconds() / 1e6, "/srv/2"))

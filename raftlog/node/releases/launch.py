@@ -26,8 +26,9 @@ class Handover(msgspec.Struct):
     """What a process passes on to the program that replaces it."""
 
     parent_socket: int | None = None  # the connection to the first process of `raft run -- PROGRAM`
-    # These two are those of WebProcesses.
-    accepted: dict[str, str] | None = None
+    # The rest belongs to WebProcesses.
+    accepted: dict[str, str] | None = None  # the web server's value of each such setting
+    accepted_beside: dict[str, str] = {}  # the node's value, when both last had the same files
     volatile: set[str] = set()
 
 

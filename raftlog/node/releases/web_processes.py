@@ -4,7 +4,7 @@ Suppose that you change TAX in the services' environment, and restart only the w
 value, so the status must say that. But two kinds of difference are harmless:
 
 - *Accepted*: the web server has always had a value of its own. A difference that exists when an operator starts the
-  node, or with the first web process of all, counts as intended.
+  node, or with the first web process of all, counts as intended. A release may change both values together.
 - *Volatile*: each process has its own value, such as the time of its start. A trial start shows that, because it has
   the node's environment, and agrees with neither side.
 """
@@ -27,7 +27,7 @@ class WebProcesses:
 
     def __init__(self, data_dir: Path, launch: Launch) -> None:
         self._path = data_dir / WEB_RELEASE
-        self._known = launch.handover  # `accepted` and `volatile`, which outlive a restart for a release
+        self._known = launch.handover  # the harmless differences, which outlive a restart for a release
         self._status: tuple[int, int] | None = None  # the marker's size and modification time
         self.latest = LoadedRelease()  # at time 0 until a web process has reported
         with suppress(OSError):
@@ -60,11 +60,18 @@ class WebProcesses:
 
     def compare_with_node(self) -> set[str]:
         """Return differences() for this node. Call this only if both have loaded the same files."""
-        found = self._all_differences(own_release())
-        if self._known.accepted is not None:
-            self._known.accepted = dict(self._known.accepted.items() & found.items())
-        elif self.latest.settings is not None:
-            self._known.accepted = {name: value for name, value in found.items() if name != DIRECTORY}
+        if self.latest.settings is not None:
+            known, own = self._known, _values_of(own_release())
+            found = self._all_differences(own_release())
+            if known.accepted is None:
+                known.accepted = {name: value for name, value in found.items() if name != DIRECTORY}
+            changed_too = {name for name in known.accepted if known.accepted_beside.get(name) != own.get(name, _UNSET)}
+            known.accepted = {
+                name: value
+                for name, value in found.items()
+                if known.accepted.get(name) == value or name in changed_too - {DIRECTORY}
+            }
+            known.accepted_beside = {name: own.get(name, _UNSET) for name in known.accepted}
         return self.differences(own_release())
 
     def note_trial(self, trial: LoadedRelease) -> None:

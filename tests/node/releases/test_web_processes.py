@@ -80,3 +80,26 @@ def test_half_a_report_is_read_again(start, tmp_path):
     assert not web.poll()
     (tmp_path / WEB_RELEASE).write_bytes(msgspec.json.encode(release()))
     assert (web.poll(), web.poll(), web.latest) == (True, False, release())
+
+
+def test_an_intended_difference_may_change_with_a_release_that_changes_the_nodes_value_too(
+    start, differences, monkeypatch
+):
+    web, handover = start()
+    differences(web, release(ROLE="web"))
+    monkeypatch.setattr(web_processes, "own_release", lambda: release(ROLE="node 2"))
+    web, _ = start(handover)
+    assert differences(web, release(ROLE="web 2", TAX="19")) == {"TAX"}
+    assert differences(web, release(ROLE="other")) == {"ROLE"}
+
+
+def test_an_intended_difference_may_change_with_a_release_that_is_started_by_hand(start, differences):
+    differences(start()[0], release(ROLE="former web"))
+    web, _ = start()
+    assert differences(web, release(ROLE="web", TAX="19")) == {"TAX"}
+
+
+def test_a_process_without_settings_ends_no_intended_difference(start, differences):
+    web, _ = start()
+    for loaded in release(ROLE="web"), LoadedRelease(2.0, "/srv/1"), release(ROLE="web"):
+        assert differences(web, loaded) == set()
