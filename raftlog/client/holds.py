@@ -18,11 +18,22 @@ from raftlog.client.waits import Wait, WaitEvent
 from raftlog.raft.log.markers import HOLD, TRANSACTIONS, is_marked
 from raftlog.utils import clock
 
-MAX_HOLD: Final = 10.0  # seconds. A marker that is further ahead has outlived a step of the clock, and is ignored
+MAX_HOLD: Final = 30.0  # seconds. A marker that is further ahead has outlived a step of the clock, and is ignored
 POLL_INTERVAL: Final = 0.02  # seconds
 _REASON: Final = "this host's node holds back new work, because a node restarts for a new release"
 
 _this_thread: Final = threading.local()  # `outermost` is a weak reference to its first open transaction
+
+
+def seconds_held() -> float:
+    """Return for how long the hold lasts unless the node renews or ends it, or 0 if there is none."""
+    try:
+        if not is_marked(own_data_dir(), HOLD):
+            return 0.0
+        seconds_left = os.stat(own_data_dir() / HOLD).st_mtime - clock.wall_microseconds() / 1e6
+    except OSError, ImproperlyConfigured:
+        return 0.0
+    return seconds_left if 0 < seconds_left <= MAX_HOLD else 0.0
 
 
 def is_held() -> bool:
@@ -30,14 +41,10 @@ def is_held() -> bool:
 
     The node waits for its own threads, requests and hooks, and for open transactions. Their further work is not new.
     """
-    try:
-        if not is_marked(own_data_dir(), HOLD):
-            return False
-        seconds_left = os.stat(own_data_dir() / HOLD).st_mtime - clock.wall_microseconds() / 1e6
-    except OSError, ImproperlyConfigured:
+    if not seconds_held():
         return False
     is_of_node = current_node() is not None or threading.current_thread().name.startswith("raftlog-")
-    return 0 < seconds_left <= MAX_HOLD and not (is_of_node or is_in_transaction())
+    return not (is_of_node or is_in_transaction())
 
 
 def wait_while_held() -> None:

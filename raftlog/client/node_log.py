@@ -8,6 +8,7 @@ from math import inf
 from raftlog.apply.transactions.results import ApplyResult, ResultOnPrimary, decode_apply_result
 from raftlog.apply.transactions.write_set import NEEDS_ONLY_PRIMARY, WriteSet
 from raftlog.client import effects, propose
+from raftlog.client.holds import seconds_held
 from raftlog.client.primary_rounds import confirm_primary, try_to_confirm_primary
 from raftlog.client.read_rounds import confirm, current_rounds, read_lease
 from raftlog.client.refusals import proposal_failure, refusal_of
@@ -76,8 +77,8 @@ class NodeLog:
 
     @property
     def timeout(self) -> float:
-        """The seconds that a read or a commit waits for the cluster."""
-        return effects.timeout(self._timeout)
+        """The seconds that a read or a commit waits for the cluster, which include a restart for a release."""
+        return effects.timeout(self._timeout + seconds_held())
 
     @timeout.setter
     def timeout(self, seconds: float) -> None:

@@ -211,6 +211,21 @@ def test_a_migration_that_holds_the_write_lock_outlasts_the_timeout_and_commits(
 
 
 @LONG
+def test_a_read_waits_for_a_node_that_loads_for_longer_than_its_timeout(tmp_path):
+    slow = "if 'RAFTLOG_RESTARTED_WITH' in os.environ: time.sleep(12)"
+    reading = "urlpatterns.insert(0, path('count', lambda request: JsonResponse([Order.objects.count()], safe=False)))"
+    with DeployedSite("sqlite3", 2, tmp_path, PROPOSAL_TIMEOUT=5.0) as site:
+        site.start(with_web=False)
+        (host,) = site.cluster.followers
+        site.next_release(appendix={"settings.py": slow, "urls.py": reading})
+        site.install(host)
+        site.start_web(host)
+        wait_until(lambda: not host.settings.socket_path.exists(), "the node has stopped")
+        while site.restarts(host) == 0:
+            assert site.order(host, "count") == (0,)
+
+
+@LONG
 def test_no_node_restarts_while_a_voter_is_away(tmp_path):
     with DeployedSite("sqlite3", 3, tmp_path) as site:
         site.start(with_web=False)
