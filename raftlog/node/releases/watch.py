@@ -86,15 +86,15 @@ class ReleaseWatch(Component):
 
     def _main(self, set_status: SetStatus) -> None:
         seen = self._launch.hangup_at
+        set_status("reading the project's files")  # at once, because any file that is written earlier counts as changed
+        files = self._files = ProjectFiles(watched_files(), self._launch.links, own_release().loaded_at)
         set_status("waiting for a release")
         while self.wait_for_work(self._interval()) and not self._node.is_stopping():
             set_status("comparing the project with the release that is loaded")
-            if self._files is None:
-                self._files = ProjectFiles(watched_files(), self._launch.links, own_release().loaded_at)
             is_news = self._web.poll() or self._launch.hangup_at != seen
             seen = self._launch.hangup_at
             max_age = RECENT_SCAN if self._turns.stage is Stage.PENDING else SCAN_INTERVAL
-            self._consider(self._files, self._files.change(0.0 if is_news else max_age))
+            self._consider(files, files.change(0.0 if is_news else max_age))
             set_status("waiting for a release")
 
     def _interval(self) -> float:
