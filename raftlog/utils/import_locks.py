@@ -13,7 +13,7 @@ from typing import Any, Final
 
 # raftlog and what it imports lazily. A fork does not wait for an application's module, whose import may never end.
 AWAITED_PACKAGES: Final = frozenset(
-    {"OpenSSL", "cryptography", "ctypes", "django", "psycopg", "raftlog", "twisted", "unittest"}
+    {"OpenSSL", "cryptography", "ctypes", "django", "psutil", "psycopg", "raftlog", "twisted", "unittest"}
 )
 POLL_INTERVAL: Final = 0.005  # seconds
 MAX_POLLS: Final = 2000  # the other thread may itself be waiting for a module that the forking thread imports
