@@ -8,6 +8,7 @@ import asyncio
 import os
 import threading
 import weakref
+from math import inf
 from typing import Final
 
 from django.core.exceptions import ImproperlyConfigured
@@ -27,13 +28,23 @@ _this_thread: Final = threading.local()  # `outermost` is a weak reference to it
 
 def seconds_held() -> float:
     """Return for how long the hold lasts unless the node renews or ends it, or 0 if there is none."""
+    return max(_seconds_until_end(), 0.0)
+
+
+def was_held_within(seconds: float) -> bool:
+    """Return whether there is a hold, or one has ended within the last so many seconds."""
+    return _seconds_until_end() > -seconds
+
+
+def _seconds_until_end() -> float:
+    """Return the time until the latest hold ends, which is negative if it has ended."""
     try:
         if not is_marked(own_data_dir(), HOLD):
-            return 0.0
+            return -inf
         seconds_left = os.stat(own_data_dir() / HOLD).st_mtime - clock.wall_microseconds() / 1e6
     except OSError, ImproperlyConfigured:
-        return 0.0
-    return seconds_left if 0 < seconds_left <= MAX_HOLD else 0.0
+        return -inf
+    return seconds_left if seconds_left <= MAX_HOLD else -inf
 
 
 def is_held() -> bool:

@@ -15,6 +15,7 @@ from raftlog.apply.failures import SESSION_EXPIRED
 from raftlog.apply.metadata.sessions import SESSION_TTL
 from raftlog.apply.transactions.write_set import CallRecord
 from raftlog.client.answer import PendingAnswer
+from raftlog.client.holds import was_held_within
 from raftlog.client.refusals import refusal_of
 from raftlog.client.session import ANSWER_GRACE, ClientSession, Pending
 from raftlog.client.waits import Wait, WaitEvent
@@ -24,7 +25,7 @@ from raftlog.exceptions import OutcomeUnknown, SessionExpired
 from raftlog.exceptions.base import NotInLog
 from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.exceptions.transport import RequestFailed
-from raftlog.raft.consensus.entries import COMMAND, client_payload
+from raftlog.raft.consensus.entries import COMMAND, client_payload, format_proposal_id
 from raftlog.raft.server.ports import NOT_PROPOSED, REFUSED, UNKNOWN, Outcome, Proposer, RequiredSpace
 from raftlog.utils import clock, forks
 
@@ -278,6 +279,16 @@ class EntryProposal:
         """Asynchronous version of propose_again()."""
         answer = await _without_blocking(self._repeat, proposal_id)
         return self._repeated(proposal_id, await answer.wait_async(self._remaining() + ANSWER_GRACE))
+
+    def is_interrupted_by_release(self, outcome: Outcome) -> bool:
+        """Return whether the entry has got no result, and a restart for a release has used up some of its time."""
+        began_at = self._deadline - self._timeout
+        return outcome.status in (UNKNOWN, NOT_PROPOSED) and was_held_within(clock.monotonic() - began_at)
+
+    def renew(self, outcome: Outcome) -> str:
+        """Start the timeout again. Returns the ID for propose_again(), or "" if nothing has been proposed."""
+        self._deadline = clock.monotonic() + self._timeout
+        return format_proposal_id(outcome.key) if outcome.status == UNKNOWN else ""
 
     def watch_hooks(self, outcome: Outcome) -> tuple[PendingAnswer[bool], float]:
         """Return an answer that is set when the committed call's hooks have ended, and the seconds to wait for it."""

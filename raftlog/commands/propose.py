@@ -56,7 +56,10 @@ def propose(command: CommandFunction, arguments: dict[str, Any], proposal_id: st
     entry = _entry(command, arguments, captured, **options)
     with effects.proposing(), forks.using_node:
         with Wait(WaitEvent.COMMIT, command=command.name):
-            outcome = entry.propose_again(proposal_id) if proposal_id else entry.propose()
+            outcome = _attempt(entry, proposal_id)
+            if _can_be_held(command, options) and entry.is_interrupted_by_release(outcome):
+                wait_while_held()
+                outcome = _attempt(entry, entry.renew(outcome))
         overload.note_outcome(command, seconds, outcome)
         if _waits_for_hooks(outcome):
             ended, timeout = entry.watch_hooks(outcome)
@@ -83,13 +86,24 @@ async def apropose(command: CommandFunction, arguments: dict[str, Any], proposal
     entry = _entry(command, arguments, captured, **options)
     with effects.proposing(), forks.using_node:
         with Wait(WaitEvent.COMMIT, command=command.name):
-            outcome = await (entry.propose_again_async(proposal_id) if proposal_id else entry.propose_async())
+            outcome = await _attempt_async(entry, proposal_id)
+            if _can_be_held(command, options) and entry.is_interrupted_by_release(outcome):
+                await await_while_held()
+                outcome = await _attempt_async(entry, entry.renew(outcome))
         overload.note_outcome(command, seconds, outcome)
         if _waits_for_hooks(outcome):
             ended, timeout = entry.watch_hooks(outcome)
             with _hooks_wait(command):
                 await ended.wait_async(timeout)
         return value_of(outcome)
+
+
+def _attempt(entry: EntryProposal, proposal_id: str) -> Outcome:
+    return entry.propose_again(proposal_id) if proposal_id else entry.propose()
+
+
+async def _attempt_async(entry: EntryProposal, proposal_id: str) -> Outcome:
+    return await (entry.propose_again_async(proposal_id) if proposal_id else entry.propose_async())
 
 
 def _can_be_held(command: CommandFunction, options: dict[str, Any]) -> bool:

@@ -226,6 +226,27 @@ def test_a_read_waits_for_a_node_that_loads_for_longer_than_its_timeout(tmp_path
 
 
 @LONG
+@pytest.mark.parametrize("call", ["slow_order.propose({!r})", "async_to_sync(slow_order.apropose)({!r})"])
+def test_a_call_in_flight_outlasts_a_node_that_loads_for_longer_than_its_timeout(call, tmp_path):
+    slow = "if 'RAFTLOG_RESTARTED_WITH' in os.environ: time.sleep(12)"
+    code = (
+        "from asgiref.sync import async_to_sync; from shop.commands import slow_order\n"
+        "import raftlog.commands.propose; raftlog.commands.propose._timeout_of = lambda *_: 10.0\n"  # not its 129 s
+        f"print(*{call.format(str(tmp_path / 'call'))})"
+    )
+    with DeployedSite("sqlite3", 3, tmp_path) as site:
+        site.start(with_web=False)
+        host = site.cluster.followers[0]
+        site.next_release(appendix={"settings.py": slow})
+        with running_until_left(site, host, code, tmp_path / "call") as result:
+            site.install(host)
+            host.send_signal(signal.SIGHUP)
+            wait_until(lambda: not host.settings.socket_path.exists(), "the node has stopped")
+        assert result.result() == "1 7"
+        assert host.query("SELECT count(*) FROM shop_order") == [(1,)]
+
+
+@LONG
 def test_no_node_restarts_while_a_voter_is_away(tmp_path):
     with DeployedSite("sqlite3", 3, tmp_path) as site:
         site.start(with_web=False)

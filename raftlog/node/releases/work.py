@@ -72,5 +72,7 @@ class HostWork(Component):
 
 
 def end_hold(data_dir: Path) -> None:
+    """Let the hold lapse now. The marker stays, so that a call can tell that a hold has overlapped it."""
     with suppress(OSError):
-        (data_dir / HOLD).unlink()
+        ends_at = min((data_dir / HOLD).stat().st_mtime, clock.wall_microseconds() / 1e6)
+        os.utime(data_dir / HOLD, (ends_at, ends_at))

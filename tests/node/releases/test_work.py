@@ -9,7 +9,7 @@ import pytest
 
 from raftlog.client import holds
 from raftlog.client.open_work import delay_shutdown, own_data_dir
-from raftlog.node.releases.work import HasEarlierWork, HoldWork, HostWork
+from raftlog.node.releases.work import HasEarlierWork, HoldWork, HostWork, end_hold
 from raftlog.raft.log.markers import HOLD, OPEN_WORK, TRANSACTIONS, mark
 from raftlog.raft.server.node_request import answer_locally
 from raftlog.utils import clock
@@ -90,6 +90,17 @@ def test_work_that_the_node_waits_for_is_not_held(ask):
     assert not holds.is_held()
     outer.end()
     assert holds.is_held()
+
+
+def test_a_hold_that_has_ended_is_remembered_and_a_later_start_does_not_renew_it(ask, tmp_path):
+    assert not holds.was_held_within(60)
+    ask(HoldWork("a", 10))
+    ask(HoldWork("a", 0))
+    assert holds.was_held_within(60)
+    assert not holds.is_held()
+    os.utime(tmp_path / HOLD, (0, 0))
+    end_hold(tmp_path)
+    assert not holds.was_held_within(60)
 
 
 @pytest.mark.parametrize("seconds_left", [-1, 3600])
