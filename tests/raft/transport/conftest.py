@@ -137,7 +137,6 @@ def identity(node_id: str = "a", **options: Any) -> Identity:
 
 
 def channel_to(address: str, answers: Answers, who: Identity | None = None, **options: Any) -> ReadChannel:
-    options.setdefault("connect_timeout", 10.0)  # on a busy machine, a new node's first handshake takes seconds
     channel = ReadChannel(options.pop("peer_id", "b"), lambda: address, who or identity(), **options)
     channel.answers = answers
     return channel
