@@ -227,6 +227,6 @@ def test_a_lease_is_never_derived_from_rows_that_were_read_before_the_last_reque
     monkeypatch.setattr(acquire.Attempt, "answered", after_expiry)
     holder = Contender().enters()
     others = queue_up(2)
-    assert expired
+    wait_until(lambda: expired)  # a waiter's row is visible before its answer arrives
     take_turns([holder, *others])
     assert holder.lease.token < others[0].lease.token < others[1].lease.token
