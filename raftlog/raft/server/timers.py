@@ -13,7 +13,7 @@ from raftlog.raft.server.deferred import run
 SHORTEST_WAIT: Final = 0.001  # seconds for which the thread yields the monitor, even if more is due
 # The thread wakes at least this often, so it needs no notification for deadlines that are further away.
 LONGEST_WAIT: Final = 0.05
-# With slow heartbeats the thread wakes twice per heartbeat instead, but at least this often.
+# With slow heartbeats the thread wakes once per heartbeat instead, but at least this often.
 SLOW_LONGEST_WAIT: Final = 0.25
 
 
@@ -43,7 +43,7 @@ def election_timer_main(state: ConsensusState, set_status: Callable[[str], None]
 def step_down_timer_main(state: ConsensusState, set_status: Callable[[str], None]) -> None:
     """Call ConsensusState.tick() whenever something other than an election is due. Monitor: takes it."""
     ticked_at = -inf
-    longest_wait = min(max(LONGEST_WAIT, state.raft.settings.heartbeat_interval / 2), SLOW_LONGEST_WAIT)
+    longest_wait = min(max(LONGEST_WAIT, state.raft.settings.heartbeat_interval), SLOW_LONGEST_WAIT)
     while True:
         with state.monitor:
             if state.stopping:

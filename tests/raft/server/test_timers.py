@@ -8,7 +8,13 @@ from types import SimpleNamespace
 import pytest
 
 from raftlog.raft.server.log_writer import LogWriter
-from raftlog.raft.server.timers import LONGEST_WAIT, SHORTEST_WAIT, election_timer_main, step_down_timer_main
+from raftlog.raft.server.timers import (
+    LONGEST_WAIT,
+    SHORTEST_WAIT,
+    SLOW_LONGEST_WAIT,
+    election_timer_main,
+    step_down_timer_main,
+)
 from tests.raft.server.scripted import ScriptedMonitor
 
 
@@ -39,7 +45,7 @@ class State(SimpleNamespace):
 
     def __init__(self):
         super().__init__(monitor=ScriptedMonitor(), raft=Core(), stopping=False, leader_arrivals={})
-        self.raft.settings = SimpleNamespace(heartbeat_interval=0.1, tolerated_delay=0.25)
+        self.raft.settings = SimpleNamespace(heartbeat_interval=LONGEST_WAIT, tolerated_delay=0.25)
         self.deadline = self.timer_due_at = self.log_write_began_at = float("inf")
         self.commit_notice_at = float("-inf")
         self.election_timer_work = self.monitor.condition()
@@ -114,3 +120,11 @@ def test_a_timer_that_wakes_late_reports_the_pause_before_it_acts(state):
     state.monitor.steps = [state.at(2.0), state.stop]
     step_down_timer_main(state, lambda doing: None)
     assert state.raft.pauses == [(2.0 - LONGEST_WAIT, 0)]
+
+
+@pytest.mark.parametrize(("heartbeat", "wait"), [(0.01, LONGEST_WAIT), (0.1, 0.1), (1.0, SLOW_LONGEST_WAIT)])
+def test_an_idle_step_down_timer_wakes_once_per_heartbeat_within_limits(state, heartbeat, wait):
+    state.raft.settings.heartbeat_interval = heartbeat
+    state.monitor.steps = [state.stop]
+    step_down_timer_main(state, lambda doing: None)
+    assert state.monitor.waited_for == [wait]
