@@ -16,7 +16,7 @@ class InterruptibleWork(ABC):
 
     @abstractmethod
     def must_keep_locks(self) -> bool:
-        """Return whether the caller has been interrupted while the threads that its locks protect still run."""
+        """Return whether the caller has been interrupted while threads or programs that its locks protect still run."""
 
 
 current_work: Final[ContextVar[InterruptibleWork | None]] = ContextVar("raftlog_interruptible_work", default=None)

@@ -5,7 +5,7 @@ from django.db.backends.signals import connection_created
 from django.tasks.signals import task_started
 
 from raftlog.commands import discovery
-from raftlog.contrib.tasks import watchdog, worker
+from raftlog.contrib.tasks import recorder, watchdog
 
 
 class TasksConfig(AppConfig):
@@ -15,6 +15,6 @@ class TasksConfig(AppConfig):
 
     def ready(self) -> None:
         connection_created.connect(watchdog.note_connection)
-        task_started.connect(worker.on_task_started)
+        task_started.connect(recorder.on_task_started)
         # Otherwise the periodic command would import them, and a slow import would count against its time limit.
         discovery.autodiscover("tasks")

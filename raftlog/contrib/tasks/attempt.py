@@ -1,21 +1,16 @@
-"""The threads and the locks of one attempt at a task."""
+"""The threads, the programs and the locks of one attempt at a task."""
 
 import sys
 import threading
-import traceback
 from types import FrameType
 from typing import Final, override
 
 from raftlog.client.interruptible import InterruptibleWork
+from raftlog.contrib.tasks.programs import POLL_INTERVAL, Programs
+from raftlog.contrib.tasks.threads import POOL_LOOP, functions_on_stack, is_raftlogs
 from raftlog.utils import clock
 
 GRACE: Final = 5.0  # seconds that an attempt has to end after its time limit
-POLL_INTERVAL: Final = 0.02  # seconds
-_POOL_LOOP: Final = ("concurrent.futures.thread", "_worker")
-
-
-def is_raftlogs(thread: threading.Thread) -> bool:
-    return thread.name.startswith("raftlog-")
 
 
 class Attempt(InterruptibleWork):
@@ -25,9 +20,10 @@ class Attempt(InterruptibleWork):
         is_alone: Whether the process does nothing else, so that all of these are certainly the attempt's.
     """
 
-    def __init__(self, seconds: float, *, is_alone: bool) -> None:
+    def __init__(self, seconds: float, programs: Programs, *, is_alone: bool) -> None:
         super().__init__()
         self.thread = threading.current_thread()
+        self.programs = programs
         self._is_alone = is_alone
         self._earlier = set(threading.enumerate())
         self._deadline = clock.monotonic() + seconds
@@ -45,27 +41,36 @@ class Attempt(InterruptibleWork):
         return {each for each in candidates if self._is_at_work(each, frames.get(each.ident or 0))}
 
     def _is_at_work(self, thread: threading.Thread, frame: FrameType | None) -> bool:
-        stack = traceback.walk_stack(frame) if frame else ()
-        functions = [(each.f_globals.get("__name__"), each.f_code.co_name) for each, _ in stack]  # the innermost first
-        return functions[0] != _POOL_LOOP if _POOL_LOOP in functions else thread not in self._earlier
+        functions = functions_on_stack(frame)
+        return functions[0] != POOL_LOOP if POOL_LOOP in functions else thread not in self._earlier
 
     @override
     def must_keep_locks(self) -> bool:
-        is_interrupted = threading.current_thread() is self.thread and self.has_expired() and not self._has_ended
-        return is_interrupted and bool(self.other_threads())
+        if self._has_ended or not self.has_expired():
+            return False
+        has_other_threads = threading.current_thread() is self.thread and bool(self.other_threads())
+        return has_other_threads or bool(self.programs.running())
 
     def end(self) -> None:
-        """If the attempt has expired, release its remaining locks as soon as its threads have ended. Does not block."""
-        self._has_ended = True
-        if not (self.has_expired() and self.releases):
+        """If the attempt has expired, kill its programs, and release its locks once those and its threads have ended.
+
+        This does not wait for the threads.
+        """
+        if not self.has_expired():
+            self._has_ended = True
             return
-        if threads := self.other_threads():
+        self.programs.kill()
+        self._has_ended = True
+        if not self.releases:
+            return
+        threads = self.other_threads()
+        if threads or self.programs.running():
             threading.Thread(target=self._release_after, args=[threads], name="raftlog-task-locks", daemon=True).start()
         else:
             self._release_after(threads)
 
     def _release_after(self, threads: set[threading.Thread]) -> None:
-        while threads:
+        while threads or self.programs.running():
             clock.sleep(POLL_INTERVAL)
             threads &= self.other_threads()
             if self.time_left() < -GRACE and not self._is_alone:  # another's daemon or job may never end

@@ -1,7 +1,7 @@
 """The `@repeatable` decorator, and how the policy that it declares is found again from a task's row."""
 
 import inspect
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from datetime import timedelta
 from typing import Any, Final, NamedTuple, cast, overload
 
@@ -23,10 +23,17 @@ class RetryPolicy(NamedTuple):
     attempts: int
     time_limit: float
     on_exhausted: Command[..., Any] | str | None
+    give_up_on: tuple[type[Exception], ...]
 
     def command_name(self) -> str:
         """A command's own name is known only once the apps are loaded."""
         return self.on_exhausted.name if isinstance(self.on_exhausted, Command) else self.on_exhausted or ""
+
+    def gives_up_on(self, error: BaseException | None) -> bool:
+        """Return whether the error ends the attempts. A group does so if each of its exceptions would."""
+        if isinstance(error, BaseExceptionGroup):
+            return error.split(self.give_up_on)[1] is None
+        return isinstance(error, self.give_up_on)
 
 
 # The dotted paths of the functions with `on_exhausted`, for the system check.
@@ -43,6 +50,7 @@ def repeatable[F: Callable[..., Any]](
     attempts: int = DEFAULT_ATTEMPTS,
     time_limit: float | timedelta = DEFAULT_TIME_LIMIT,
     on_exhausted: Command[..., Any] | str | None = None,
+    give_up_on: Collection[type[Exception]] = (),
 ) -> Callable[[F], F]: ...
 
 
@@ -53,14 +61,18 @@ def repeatable(
     attempts: int = DEFAULT_ATTEMPTS,
     time_limit: float | timedelta = DEFAULT_TIME_LIMIT,
     on_exhausted: Command[..., Any] | str | None = None,
+    give_up_on: Collection[type[Exception]] = (),
 ) -> Any:
     """Mark a task as safe to repeat, so that it is retried if it fails or its worker dies. Put this below `@task`.
 
     Other Parameters:
         attempts (int): How often a worker may start the task.
-        time_limit (float | timedelta): Seconds after which an attempt is interrupted and fails.
+        time_limit (float | timedelta): Seconds after which an attempt is interrupted and fails, and its programs are
+            killed.
         on_exhausted (Command | str | None): A command, or its name, to run once with the task's arguments after the
             last attempt has failed. Without one, `raft status` reports the task.
+        give_up_on (Collection[type[Exception]]): Exception classes that make an attempt the last one, as do their
+            subclasses.
 
     Raises:
         TypeError: The decorator is above `@task`, or an option is invalid.
@@ -75,6 +87,11 @@ def repeatable(
         )
     if not (on_exhausted is None or isinstance(on_exhausted, Command | str)) or on_exhausted == "":
         raise TypeError(f"@repeatable: on_exhausted is {on_exhausted!r}; it must be a @command, or the name of one")
+    if not isinstance(give_up_on, Collection) or isinstance(give_up_on, str) or not all(map(_is_exception, give_up_on)):
+        raise TypeError(
+            f"@repeatable: give_up_on is {give_up_on!r}; it must be a list of subclasses of Exception, such as "
+            "[ValueError]"
+        )
 
     def mark[F: Callable[..., Any]](function: F) -> F:
         if not inspect.isfunction(function):
@@ -84,12 +101,16 @@ def repeatable(
             )
         require_app()
         limited = with_time_limit(function, time_limit)
-        setattr(limited, _ATTRIBUTE, RetryPolicy(attempts, time_limit, on_exhausted))
+        setattr(limited, _ATTRIBUTE, RetryPolicy(attempts, time_limit, on_exhausted, tuple(give_up_on)))
         if on_exhausted is not None:
             settling_tasks.add(f"{function.__module__}.{function.__qualname__}")
         return cast("F", limited)
 
     return mark if function is None else mark(function)
+
+
+def _is_exception(value: object) -> bool:
+    return isinstance(value, type) and issubclass(value, Exception)
 
 
 def policy_of(task_path: str) -> RetryPolicy | None:

@@ -9,16 +9,19 @@ import inspect
 import signal
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager, nullcontext
 from contextvars import ContextVar
 from types import FrameType
 from typing import Any, Final
 
 from raftlog.client.interruptible import current_work
 from raftlog.contrib.tasks.attempt import Attempt
+from raftlog.contrib.tasks.programs import Programs, ThreadPrograms
 from raftlog.contrib.tasks.watchdog import INTERVAL, Watchdog
 
 is_supervised: Final = ContextVar("raftlog_task_is_supervised", default=False)  # by worker.py
+# From worker.py, for the task's own function. A task that it calls may kill only its own programs.
+worker_programs: Final[ContextVar[Programs | None]] = ContextVar("raftlog_task_programs", default=None)
 
 
 class TaskTimedOut(BaseException):
@@ -41,17 +44,24 @@ def with_time_limit(function: Callable[..., Any], seconds: float) -> Callable[..
 
     @functools.wraps(function)
     async def limited_coroutine(*args: Any, **kwargs: Any) -> Any:
-        with _attempt(seconds):
-            async with asyncio.timeout(seconds):
-                return await function(*args, **kwargs)
+        with _attempt(seconds, Programs) as attempt:
+            loop = asyncio.get_running_loop()
+            deadline = loop.time() + seconds
+            killing = loop.call_at(deadline, attempt.programs.kill)  # it runs before the cancelled coroutine does
+            try:
+                async with asyncio.timeout_at(deadline):
+                    return await function(*args, **kwargs)
+            finally:
+                killing.cancel()
 
     @functools.wraps(function)
     def limited(*args: Any, **kwargs: Any) -> Any:
         if not _is_alarm_available():
-            return function(*args, **kwargs)
-        with _attempt(seconds) as attempt:
+            with worker_programs.set(None):
+                return function(*args, **kwargs)
+        with _attempt(seconds, ThreadPrograms) as attempt:
             try:
-                return _call_with_alarm(seconds, lambda: function(*args, **kwargs))
+                return _call_with_alarm(seconds, attempt.programs, lambda: function(*args, **kwargs))
             except (_Interruption, Exception) as error:
                 if attempt.has_expired():  # a cancelled query, or SQLite's callback, gives an error of its own
                     raise timed_out(function.__qualname__, seconds) from error
@@ -67,23 +77,27 @@ def _is_alarm_available() -> bool:
 
 
 @contextmanager
-def _attempt(seconds: float) -> Iterator[Attempt]:
-    attempt = Attempt(seconds, is_alone=is_supervised.get())
-    watchdog = None if is_supervised.get() else Watchdog(attempt, lambda thread: thread is attempt.thread)
-    try:
-        with current_work.set(attempt):
-            yield attempt
-    finally:
-        if watchdog is not None:
-            watchdog.stop()
-        attempt.end()
+def _attempt(seconds: float, programs_class: type[Programs]) -> Iterator[Attempt]:
+    """Make the block an attempt. `programs_class` finds its programs unless `db_worker` does."""
+    supervised = worker_programs.get()
+    with closing(programs_class()) if supervised is None else nullcontext(supervised) as programs:
+        attempt = Attempt(seconds, programs, is_alone=is_supervised.get())
+        watchdog = None if is_supervised.get() else Watchdog(attempt, lambda thread: thread is attempt.thread)
+        try:
+            with current_work.set(attempt), worker_programs.set(None):
+                yield attempt
+        finally:
+            if watchdog is not None:
+                watchdog.stop()
+            attempt.end()
 
 
-def _call_with_alarm(seconds: float, function: Callable[[], Any]) -> Any:
+def _call_with_alarm(seconds: float, programs: Programs, function: Callable[[], Any]) -> Any:
     is_running = True  # together with the frame, this keeps the exception out of the `finally` clause
 
     def interrupt(number: int, frame: FrameType | None) -> None:
         if is_running and frame is not None and frame.f_code is not _call_with_alarm.__code__:
+            programs.kill()  # first, because subprocess.run() would kill only its child, and orphan the others
             raise _Interruption
 
     signal.signal(signal.SIGALRM, interrupt)

@@ -18,8 +18,9 @@ GRACE: Final = 10.0  # seconds after the time limit, in which a worker that is a
 MAX_RETRIED: Final = 500  # in one call, which keeps the command short
 MAX_DELAY: Final = 60  # minutes
 SETTLING_TIME: Final = timedelta(minutes=5)  # a task that waits longer for its `on_exhausted` needs an operator
-# The key in `args_kwargs` that marks a settled task. A worker that was frozen never writes that column.
-SETTLED: Final = "settled_by"
+# Keys in `args_kwargs`, which django-tasks-db never writes back, not even from a worker that was frozen.
+SETTLED: Final = "settled_by"  # nothing more is to be done. The value is the name of the `on_exhausted`, if that ran
+GAVE_UP: Final = "gave_up_on"  # no attempt is left. The value is the path of the exception's class
 
 
 class UnfinishedTasks(NamedTuple):
@@ -43,8 +44,9 @@ def find_unfinished() -> UnfinishedTasks:
         if policy is not None:
             has_ended = _has_ended(path, policy.time_limit)
             lacks_last_attempt = f"worker_ids__{policy.attempts - 1}__isnull"
-            retryable |= has_ended & Q(**{lacks_last_attempt: True})
-            has_no_attempt_left = has_ended & Q(**{lacks_last_attempt: False})
+            gave_up = Q(args_kwargs__has_key=GAVE_UP)
+            retryable |= has_ended & Q(**{lacks_last_attempt: True}) & ~gave_up
+            has_no_attempt_left = has_ended & (Q(**{lacks_last_attempt: False}) | gave_up)
             if policy.on_exhausted is None:
                 exhausted |= has_no_attempt_left
             else:

@@ -1,4 +1,7 @@
-"""Cancels the queries of an attempt that has outlasted its time limit. No signal reaches SQLite or another thread."""
+"""Kills the programs and cancels the queries of an attempt that has outlasted its time limit.
+
+No signal reaches SQLite or another thread.
+"""
 
 import threading
 from collections.abc import Callable
@@ -37,13 +40,14 @@ class Watchdog:
         self.thread.start()
 
     def stop(self) -> None:
-        """Afterwards, no query is cancelled."""
+        """Afterwards, no program is killed and no query is cancelled."""
         self._is_stopped.set()
         self.thread.join()
 
     def _main(self) -> None:
         overdue = HEAD_START
         while not self._is_stopped.wait(self._attempt.time_left() + overdue):
+            self._attempt.programs.kill()  # first, because a thread whose query fails releases its locks
             for connection, thread in _threads.copy().items():
                 if self._is_watched(thread):
                     _cancel_query(connection.connection)

@@ -24,6 +24,14 @@ from raftlog.parts import available_apps
         {"time_limit": 1e99},
         {"on_exhausted": print},
         {"on_exhausted": ""},
+        {"give_up_on": ValueError},
+        {"give_up_on": None},
+        {"give_up_on": ""},
+        {"give_up_on": ["shop.Declined"]},
+        {"give_up_on": [ValueError()]},
+        {"give_up_on": [int]},
+        {"give_up_on": [KeyboardInterrupt]},
+        {"give_up_on": iter([ValueError])},
     ],
 )
 def test_an_invalid_option_is_refused(options):

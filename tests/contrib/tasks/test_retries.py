@@ -117,9 +117,10 @@ task_finished.connect(break_once)
 results = [jobs.returns.enqueue(kind) for kind in ("uuid", "nan", "number")]
 work()
 assert retry_tasks.propose() == 0 and jobs.calls == ["uuid", "nan", "number"]
-assert [jobs.returns.get_result(each.id).return_value for each in results] == [None, None, 7]
+stored = [jobs.returns.get_result(each.id) for each in results]
+assert [each.status for each in stored] == ["FAILED", "FAILED", "SUCCESSFUL"] and stored[2].return_value == 7
 """)
-    assert "has returned and counts as successful, although builtins.TypeError" in logged
+    assert "has returned and counts as successful, although builtins.ValueError" in logged
 
 
 def test_a_worker_that_was_frozen_does_not_record_its_failure_over_later_events(run):

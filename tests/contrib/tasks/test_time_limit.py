@@ -1,12 +1,8 @@
 """The time limit ends an attempt wherever it waits, in django-tasks-db's own worker."""
 
-import json
-
 import pytest
 
 from tests.contrib.tasks.project import run_project
-from tests.marks import VENDORS
-from tests.processes.postgresql_databases import node_databases
 
 pytestmark = pytest.mark.long("deployment")
 
@@ -92,16 +88,6 @@ if connection.vendor == "postgresql":
         running = "state = 'active' AND datname = current_database() AND query LIKE '%AS end' || 'less'"
         assert not cursor.execute(f"SELECT 1 FROM pg_stat_activity WHERE {running}").fetchall()
 """
-
-
-@pytest.fixture(params=VENDORS)
-def database(request):
-    if request.param != "postgresql":
-        yield ""
-        return
-    with node_databases() as (server, prefix):
-        options = server | {"ENGINE": "raftlog.backends.postgresql", "NAME": f"{prefix}_a", "OPTIONS": {}}
-        yield f"DATABASES['default'] = {json.loads(json.dumps(options))!r}\n"
 
 
 def test_the_worker_goes_on_after_an_attempt_that_can_be_interrupted(tmp_path, database):
