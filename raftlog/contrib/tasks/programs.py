@@ -175,7 +175,7 @@ def _started_by(threads: Iterable[threading.Thread]) -> set[int]:
 def _is_running(process: psutil.Process) -> bool:
     """Return whether any thread of the process remains. It is shown as a zombie once its main thread has ended."""
     try:
-        return process.is_running() and (process.status() != psutil.STATUS_ZOMBIE or process.num_threads() > 1)
+        return bool(process.is_running() and (process.status() != psutil.STATUS_ZOMBIE or process.num_threads() > 1))
     except psutil.Error:
         return False
 

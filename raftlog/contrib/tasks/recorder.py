@@ -143,6 +143,7 @@ def _is_outage(error: Exception) -> bool:
 
 
 def _state_without_recorder(row: Any) -> dict[str, Any]:
-    state: dict[str, Any] = type(row).__getstate__(row)
+    model: Any = type(row)
+    state: dict[str, Any] = model.__getstate__(row)
     del state["save"], state["__getstate__"]
     return state
