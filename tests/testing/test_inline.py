@@ -18,6 +18,7 @@ from raftlog.client import propose
 from raftlog.client.node_log import log_replaced
 from raftlog.client.transaction_log import InlineLog
 from raftlog.commands.registry import registry
+from raftlog.exceptions import CommandFailed
 from raftlog.exceptions.database import UniqueConflict
 from raftlog.exceptions.proposals import NoLeader
 from raftlog.models import Schedule, ScheduledCall
@@ -429,7 +430,9 @@ def test_travel_runs_each_scheduled_call_at_its_own_time(vendor, replicated_sqli
             ticks.using(run_after=datetime.timedelta(seconds=5)).schedule(2)
             inline.travel(4.9)
             assert inline.entries == []
-            assert inline.travel(datetime.timedelta(seconds=95.1)) == start + datetime.timedelta(seconds=100)
+            with pytest.raises(CommandFailed, match="OutOfStock"):
+                inline.travel(datetime.timedelta(seconds=95.1))
+            assert inline.now == start + datetime.timedelta(seconds=100)
             *ran, failed = inline.entries
             assert [(entry.result - start).seconds for entry in ran] == [5, 15]
             assert "OutOfStock" in str(failed.error)

@@ -3,7 +3,7 @@
 The imports that need the apps to be installed are not lazy ones, because freezegun resolves those of every module.
 """
 
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
 from django.db.models import Min, QuerySet
@@ -19,25 +19,26 @@ def run_tasks() -> list[Any]:
     return _run(task_model().objects.ready())
 
 
-def next_retry_time() -> datetime | None:
-    times = [_retries().filter(status="READY").aggregate(first=Min("run_after"))["first"]]
+def next_due_time() -> datetime | None:
+    """Return when a task is next due to be run, retried or settled, or None if none is."""
+    tasks = task_model().objects
+    if tasks.ready().exists():  # a task without a `run_after` has one in the far future
+        return datetime.now(UTC)  # a naive time would be ambiguous in the hour that daylight saving time repeats
+    times = [tasks.filter(status="READY").aggregate(first=Min("run_after"))["first"]]
     unfinished = find_unfinished()
     if (unfinished.retryable | unfinished.to_settle).exists():
         times.append(timezone.now().replace(second=0, microsecond=0) + timedelta(minutes=1))  # as `retry_tasks` runs
     return min(filter(None, times), default=None)
 
 
-def run_retries() -> None:
+def run_due_work() -> None:
+    """Run the due tasks. At a full minute, first retry or settle the unfinished ones."""
     from raftlog.contrib.tasks.commands import retry_tasks  # noqa: PLC0415
 
     now = timezone.now()
     if now.second == now.microsecond == 0:
         retry_tasks()
-    _run(_retries().ready())
-
-
-def _retries() -> Any:
-    return task_model().objects.filter(worker_ids__0__isnull=False)
+    run_tasks()
 
 
 def _run(tasks: QuerySet[Any]) -> list[Any]:

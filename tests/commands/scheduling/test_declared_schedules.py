@@ -14,6 +14,7 @@ from django.utils import timezone
 import raftlog
 from raftlog.commands.registry import registry
 from raftlog.commands.scheduling import periodic
+from raftlog.exceptions import CommandFailed, CommandNotSupported
 from raftlog.models import Schedule
 from tests.apply.warehouse.commands import add_item
 from tests.apply.warehouse.models import Item
@@ -85,6 +86,23 @@ class TestInline:
             raft_inline.entries.clear()
             raft_inline.travel(timedelta(hours=1), schedules=schedules)
             assert sorted(each.command for each in raft_inline.entries) == [each.name for each in schedules]
+
+    @pytest.mark.parametrize("raises", [[], [ZeroDivisionError]])
+    def test_travel_raises_the_first_failure_after_all_else_has_run(self, raft_inline, declare, raises):
+        crashing = declare(lambda: 1 / 0, cron="0 * * * *", time_zone="UTC", raises=raises)
+        add_item.using(run_after=timedelta(hours=2)).schedule(name="tea")
+        end = raft_inline.now + timedelta(hours=2)
+        with pytest.raises(CommandFailed, match=rf"(?s)ZeroDivisionError.*{crashing.name}.*failed 2 time"):
+            raft_inline.travel(timedelta(hours=2), schedules=[crashing])
+        assert Item.objects.exists()
+        assert raft_inline.travel(0) == end
+
+    def test_travel_raises_if_a_scheduled_call_has_no_command(self, raft_inline, declare):
+        removed = declare(lambda: None)
+        removed.using(run_after=timedelta(seconds=1)).schedule()
+        registry.remove(removed)
+        with pytest.raises(CommandNotSupported, match=removed.name):
+            raft_inline.travel(1)
 
     def test_naming_something_that_would_never_run_is_an_error(self, raft_inline, declare):
         for command in (add_item, "test.0", declare(lambda: None, cron="0 3 * *")):

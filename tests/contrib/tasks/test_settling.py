@@ -90,6 +90,8 @@ assert len(calls()) == rows.filter(status="FAILED").count() == 3
 @pytest.mark.parametrize("arguments", [("12A", "removed since"), (2**70,)])
 def test_arguments_that_do_not_fit_fail_the_call_and_not_the_settling(run, arguments):
     program = f"""
+import pytest
+from raftlog.exceptions import CommandNotSupported
 from raftlog.testing.inline import Inline
 from django.db import connection
 connection.close()  # it is bound to the node's log
@@ -97,11 +99,30 @@ with Inline() as inline:
     jobs.pay_once.enqueue(*{arguments})
     jobs.pay_once.enqueue("12B")
     assert [result.status for result in inline.run_tasks()] == ["FAILED", "FAILED"]
-    inline.travel(7200)
+    with pytest.raises(CommandNotSupported, match="jobs.release"):
+        inline.travel(7200)
 assert [entry.result for entry in inline.entries if not entry.error] == [["12B", 0, ""]]
 assert ScheduledCall.objects.get().failed_at and not count_tasks().exhausted
 """
     run(CALLS + program)
+
+
+def test_travel_runs_each_task_when_it_is_due(run):
+    program = """
+from raftlog.testing.inline import Inline
+from django.db import connection
+connection.close()  # it is bound to the node's log
+with Inline() as inline:
+    began = inline.now
+    jobs.pay_once.enqueue("now")
+    for minutes in (30, 90):
+        jobs.pay_once.using(run_after=began + timedelta(minutes=minutes)).enqueue(f"in {minutes}")
+    inline.travel(timedelta(hours=1))
+started = [row.started_at and row.started_at - began for row in rows.order_by("args_kwargs__args__0")]
+assert started == [timedelta(minutes=30), None, timedelta()], started
+assert [entry.result[0] for entry in inline.entries] == ["now", "in 30"]
+"""
+    run(program)
 
 
 def test_the_check_compares_the_signatures(run):
@@ -135,7 +156,6 @@ MORE_TESTS = """
 def test_a_payment_that_succeeds_at_its_retry_keeps_the_seat(provider, raft_inline):
     provider.charge.side_effect = [TimeoutError, None]
     book.propose("12A")
-    raft_inline.travel(timedelta(minutes=1))
     provider.charge.assert_not_called()
     assert [result.status for result in raft_inline.run_tasks()] == ["FAILED"]
     raft_inline.travel(timedelta(days=30))
