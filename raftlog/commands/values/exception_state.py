@@ -1,16 +1,14 @@
 """Encodes the arguments and attributes of a declared exception, and rebuilds the exception from them.
 
 Attributes have no annotations, so each value is stored with a tag that says the value's type. Unlike pickle, this names
-no callable and imports no module: a class is only looked up among the loaded modules, and must be of the kind that the
-tag requires. The exception's own `__init__()` is bypassed, because that method's parameters may differ from `args`.
+no callable: a class is looked up only among the modules that the project imports (class_lookup.py), and must be of the
+kind that the tag requires. The exception's own `__init__()` is bypassed, because its parameters may differ from `args`.
 """
 
 import contextlib
 import enum
-import sys
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
-from functools import reduce
 from typing import Any, Final
 
 from django.apps import apps
@@ -19,6 +17,7 @@ from django.db import models
 
 from raftlog.apply.failures import MAX_TEXT, storable
 from raftlog.commands.values import codec, incidental, named
+from raftlog.commands.values.class_lookup import find_class, path_of
 
 MAX_STATE_BYTES: Final = 64 << 10  # each node stores the state until its caller has acknowledged the result
 MAX_MESSAGES_BYTES: Final = 1 << 20  # of a ValidationError, which is useless without them
@@ -55,7 +54,7 @@ def encode_state(error: BaseException, package: str) -> bytes:
         if (encoded := encoder.try_to_encode(value, room)) is not None:
             kept[name] = encoded
             room -= len(encoded)
-    return codec.encode([_path_of(type(error)), arguments, kept])
+    return codec.encode([path_of(type(error)), arguments, kept])
 
 
 def _shortened(error: ValidationError) -> ValidationError:
@@ -82,7 +81,7 @@ def rebuild(declared: type[Exception], state: bytes, text: str) -> Exception:
     """
     path, arguments, attributes = codec.decode(state)
     try:
-        kind = declared if path == _path_of(declared) else _find_class(path, declared)
+        kind = declared if path == path_of(declared) else find_class(path, declared)
         error = _new_exception(kind, [_build(codec.decode(each)) for each in arguments])
     except LookupError, TypeError, ValueError, named.Mismatch:
         error = _with_text_only(declared, text)
@@ -146,7 +145,7 @@ class _Encoder:
 
     def _tag(self, value: Any) -> Tagged:
         if isinstance(value, enum.Enum):
-            return ["enum", _path_of(type(value)), value]
+            return ["enum", path_of(type(value)), value]
         if isinstance(value, ValidationError):
             return self._tag_validation_error(value)
         if isinstance(value, models.Model):
@@ -171,7 +170,7 @@ class _Encoder:
         record = named.record_of(instance)
         tagged = {name: self._tag(value) for name, value in record.items()}
         fields = named.Record(tagged, record.at_default, record.is_tuple, {})
-        return ["record", _path_of(type(instance)), fields, _other_attributes(instance, record)]
+        return ["record", path_of(type(instance)), fields, _other_attributes(instance, record)]
 
     def _tag_validation_error(self, error: ValidationError) -> Tagged:
         nothing = self._tag(None)
@@ -194,7 +193,7 @@ class _Encoder:
 def _is_anonymous_tuple(value: Any) -> bool:
     """No module has the class of a row of `values_list(named=True)`, for example."""
     try:
-        _find_class(_path_of(type(value)), tuple)
+        find_class(path_of(type(value)), tuple)
     except LookupError:
         return isinstance(value, tuple)
     return False
@@ -209,10 +208,6 @@ def _other_attributes(instance: Any, fields: Collection[str]) -> dict[str, Any]:
     return found
 
 
-def _path_of(kind: type) -> str:
-    return f"{kind.__module__}:{kind.__qualname__}"
-
-
 # Decoding
 
 
@@ -221,17 +216,8 @@ def _build(tagged: Tagged) -> Any:
     return _BUILDERS[tag](*arguments)
 
 
-def _find_class(path: str, base: type) -> Any:
-    """Raises LookupError unless a loaded module has a subclass of `base` at `path`."""
-    module, _, name = path.partition(":")
-    found: Any = reduce(lambda owner, part: getattr(owner, part, None), name.split("."), sys.modules.get(module))
-    if not (isinstance(found, type) and issubclass(found, base)):
-        raise LookupError(path)
-    return found
-
-
 def _build_record(path: str, stored: named.Record, attributes: dict[str, Any]) -> Any:
-    kind = _find_class(path, object)
+    kind = find_class(path, object)
     if not named.is_record_class(kind):
         raise LookupError(path)
     fields = named.known_fields(stored, named.declared_fields(kind))
@@ -255,7 +241,7 @@ _BUILDERS: Final[dict[str, Callable[..., Any]]] = {
     "plain": lambda value: value,
     "collection": lambda name, items: _COLLECTIONS[name](map(_build, items)),
     "dict": lambda pairs: {_build(key): _build(item) for key, item in pairs},
-    "enum": lambda path, member: named.find_member(_find_class(path, enum.Enum), member),
+    "enum": lambda path, member: named.find_member(find_class(path, enum.Enum), member),
     "record": _build_record,
     "model": _build_model,
     "validation": lambda message, code, params: ValidationError(_build(message), _build(code), _build(params)),
