@@ -43,11 +43,21 @@ from django.core.management.base import CommandError, CommandParser
 from django.utils import timezone
 from django.utils.dateparse import parse_datetime
 
+from raftlog.commands.registry import registry
 from raftlog.conf import current_settings
-from raftlog.management.options import is_named
+from raftlog.management.options import select_name
 from raftlog.management.output import Output
 from raftlog.operations.inspection.entries import ALL_VALUES, KIND_NAMES, NO_VALUES, line_of, plain, time_of
-from raftlog.operations.inspection.read_log import Matches, NoLog, Reader, columns_of, open_source, rejections_of
+from raftlog.operations.inspection.read_log import (
+    LogSource,
+    Matches,
+    NoLog,
+    Reader,
+    columns_of,
+    command_names,
+    open_source,
+    rejections_of,
+)
 from raftlog.operations.inspection.redacting_reader import RedactingReader
 from raftlog.utils import clock
 
@@ -98,9 +108,22 @@ def run(options: dict[str, Any], output: Output) -> None:
         output.line(str(error))
         return
     with contextlib.suppress(KeyboardInterrupt), contextlib.closing(source), columns_of(settings.database) as columns:
+        if options["command"] is not None:
+            matches = only_command(matches, name_of_command(options["command"], source))
         visible = NO_VALUES if options["no_arguments"] else ALL_VALUES
         reader_class = Reader if options["show_secrets"] else RedactingReader
         show(reader_class(source, columns, visible, rejections_of(settings, source)), matches, options, output)
+
+
+def name_of_command(given: str, source: LogSource) -> str:
+    """Return the command that `given` means, which only the log may still have. Raises CommandError."""
+    if registry.get(given) is not None:  # no need to read the whole log
+        return given
+    return select_name([*registry.known(), *command_names(source)], given, option="--command", kind="command")
+
+
+def only_command(matches: Matches, name: str) -> Matches:
+    return lambda entry: entry.get("command") == name and matches(entry)
 
 
 def show(reader: Reader, matches: Matches, options: dict[str, Any], output: Output) -> None:
@@ -161,7 +184,7 @@ def format_entry(entry: dict[str, Any]) -> str:
 
 
 def build_filter(options: dict[str, Any]) -> Matches:
-    """Build the entry filter from the options. Raises CommandError if one of them is invalid."""
+    """Build the entry filter from the options other than --command. Raises CommandError if one of them is invalid."""
     since, until = parse_time(options["since"], "--since"), parse_time(options["until"], "--until")
     try:
         pattern = re.compile(options["grep"]) if options["grep"] else None
@@ -171,7 +194,6 @@ def build_filter(options: dict[str, Any]) -> Matches:
     def matches(entry: dict[str, Any]) -> bool:
         return (
             all(options[name] in (None, entry.get(name)) for name in ("term", "kind"))
-            and (options["command"] is None or is_named(entry.get("command", ""), options["command"]))
             and (since is None or datetime.datetime.fromisoformat(entry["time"]) >= since)
             and (until is None or datetime.datetime.fromisoformat(entry["time"]) <= until)
             and (pattern is None or pattern.search(format_entry(entry)) is not None)

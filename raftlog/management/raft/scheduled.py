@@ -29,13 +29,14 @@ from django.db.models import QuerySet
 
 from raftlog.apply.failures import read_failure
 from raftlog.apply.metadata.tables import Schedule, ScheduledCall
+from raftlog.commands.registry import registry
 from raftlog.commands.scheduling import periodic, schedule_table
 from raftlog.commands.scheduling.schedule import cluster_time
 from raftlog.commands.scheduling.scheduled_states import ORDERING, STATES, in_state, state_of
 from raftlog.commands.values import codec, named
 from raftlog.conf import current_settings
 from raftlog.management.confirm import add_noinput_argument, confirm
-from raftlog.management.options import select_named
+from raftlog.management.options import select_name
 from raftlog.management.output import Output, table, utc
 from raftlog.operations.inspection.entries import plain
 from raftlog.operations.inspection.secrets import failure_without_secrets, without_secrets
@@ -82,7 +83,10 @@ def _handle_schedule(options: dict[str, Any], output: Output) -> None:
     records = Schedule.objects.using(current_settings().database).filter(pk=name)
     schedules = _list_schedules(records, output)
     if not schedules:
-        raise CommandError(f"No leader has had a schedule of {name!r}. Run `manage.py raft scheduled` to list them.")
+        absence = f"No leader has had a schedule of {name!r} yet."
+        if any(options[action] for action in ("run", "pause", "resume", "reset")):
+            raise CommandError(f"{absence} Nothing was done. Try again once a leader runs this host's release.")
+        output.line(absence)
     if options["run"]:
         if schedules[0]["state"] == "undeclared":
             raise CommandError(f"{name!r} has no schedule in this host's release or the leader's. Nothing was run.")
@@ -108,10 +112,9 @@ def _handle_schedule(options: dict[str, Any], output: Output) -> None:
 
 
 def _name_of_schedule(given: str) -> str:
-    names = select_named(Schedule.objects.using(current_settings().database).values_list("pk", flat=True), given)
-    if len(names) > 1 and given not in names:
-        raise CommandError(f"--schedule {given} can mean {' or '.join(names)}. Pass the whole name.")
-    return names[0] if len(names) == 1 else given
+    recorded = Schedule.objects.using(current_settings().database).values_list("pk", flat=True)
+    declared = [name for name in registry.known() if (command := registry.get(name)) and command.cron]
+    return select_name([*recorded, *declared], given, option="--schedule", kind="periodic command")
 
 
 def _list_schedules(records: QuerySet[Schedule], output: Output) -> list[dict[str, Any]]:
@@ -189,9 +192,15 @@ def _select(options: dict[str, Any], now: int) -> QuerySet[ScheduledCall]:
                 "Run `manage.py raft scheduled` to list the calls."
             )
     if options["command"]:
-        names = calls.order_by().values_list("command", flat=True).distinct()
-        calls = calls.filter(command__in=select_named(names, options["command"]))
+        calls = calls.filter(command=_name_of_command(options["command"]))
     return in_state(calls, options["state"], now) if options["state"] else calls
+
+
+def _name_of_command(given: str) -> str:
+    calls = ScheduledCall.objects.using(current_settings().database)
+    stored = calls.order_by().values_list("command", flat=True).distinct()
+    recorded = Schedule.objects.using(calls.db).values_list("pk", flat=True)
+    return select_name([*stored, *recorded, *registry.known()], given, option="--command", kind="command")
 
 
 def _describe(call: ScheduledCall, now: int, *, shows_secrets: bool) -> dict[str, Any]:

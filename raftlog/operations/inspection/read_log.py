@@ -20,6 +20,7 @@ from raftlog.apply.batch import entries as batch_entries
 from raftlog.apply.metadata.assigned_keys import read_first_keys
 from raftlog.apply.metadata.rejections import Rejections, read_rejections
 from raftlog.apply.port import port_of
+from raftlog.apply.transactions.write_set import decode_outline
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.proposals import NodeUnavailable
@@ -124,6 +125,23 @@ def agrees_with(source: LogSource, index: int, term: int) -> bool:
         return True
     batch = source.read(index, index)
     return batch is not None and batch.first_index == index and batch.term_at(index) == term
+
+
+def command_names(source: LogSource) -> set[str]:
+    """Return the names of the commands that have a call in the log."""
+    names: set[str] = set()
+    first, last = source.first_index, source.last_index
+    while first <= last:
+        if batch := source.read(first, last):
+            for payload in batch.payloads:
+                if payload[0] in WRITE_SET_KINDS and (outline := decode_outline(payload)) and outline.group:
+                    names.update(call.name for call in outline.group.calls)
+            first = batch.last_index + 1
+        elif first < source.first_index:  # the log has been compacted meanwhile
+            first = source.first_index
+        else:
+            break
+    return names
 
 
 class Reader:

@@ -81,6 +81,22 @@ assert [(row.task_path, len(row.worker_ids)) for row in rows.all()] == [("jobs.u
 """)
 
 
+def test_a_name_selects_exactly_one_task(run, tmp_path):
+    (tmp_path / "unloaded.py").write_text("from django.tasks import task\n@task\ndef remind(): pass")
+    run("""
+import pytest
+jobs.fails.enqueue("")
+rows.update(task_path="removed.fails", status="FAILED", worker_ids=["a worker"])
+for name, words in [("fails", "can mean jobs.fails or removed.fails"), ("jobs.tasks.wroks", "Did you mean jobs.works")]:
+    for action in ([], ["--retry"], ["--discard", "--noinput"]):
+        with pytest.raises(CommandError, match=words):
+            raft_tasks(*action, "--task", name)
+for name in ("jobs.fails", "unmarked", "unloaded.remind"):
+    assert raft_tasks("--task", name) == {"tasks": []}
+assert raft_tasks("--discard", "--noinput", "--task=removed.fails") == {"discarded": 1}
+""")
+
+
 def test_an_attempt_that_hangs_is_interrupted_and_retried(run):
     run("""
 jobs.hangs_once.enqueue()

@@ -21,6 +21,7 @@ from raftlog.raft.log.storage import open_storage
 from raftlog.raft.server.ports import FAILED
 from raftlog.utils import clock
 from tests.apply.log import group_of
+from tests.apply.warehouse.commands import take
 from tests.management.raft.log_output import SECOND, SESSION, START, json_shown, shown
 from tests.marks import exhaustive
 
@@ -117,12 +118,23 @@ def test_a_page_names_the_command_for_the_next_one(directory):
             (["--until", "2026-01-01 00:00:02+00:00"], [1, 2]),
             (["--grep", r"item=1\d\b", "--limit", "2"], [18, 19]),
             (["--from", "1", "--grep", r"item=1\d\b", "--limit", "2"], [10, 11]),
-            (["--command", "shop.none"], []),
         ),
     ],
 )
 def test_a_filter_shows_only_matching_entries(directory, options, expected):
     assert indices(*options) == expected
+
+
+def test_a_name_selects_exactly_one_command(directory):
+    assert indices("--command", take.name) == indices("--command", "take") == []
+    with pytest.raises(CommandError, match=r"not the name of a command.*Did you mean shop\.sell"):
+        indices("--command", "shop.sel")
+    call = client_payload(COMMAND, SESSION, 1, 0, codec.encode_command("blog.buy", {}))
+    directory.log.append(EntryBatch(31, [Run(1, 2, START + 31 * SECOND)], [group_of(call, term=2)]))
+    directory.log.sync()
+    with pytest.raises(CommandError, match=r"can mean blog\.buy or shop\.buy"):
+        indices("--command", "buy", "--to", "6")
+    assert indices("--command", "blog.buy") == [31]
 
 
 def test_the_newest_matches_are_found_far_back(directory, monkeypatch):

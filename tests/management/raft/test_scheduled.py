@@ -81,7 +81,29 @@ def test_secrets_are_hidden_unless_they_are_asked_for(failed, options):
 
 def test_a_command_is_selected_by_its_whole_name_or_its_last_part():
     assert listed("--command", take.name) == listed("--command", "Take") == {"failed": "failed"}
-    assert listed("--command", "ake") == {}
+
+
+@pytest.mark.parametrize("action", [[], ["--cancel", "--noinput"], ["--run", "--noinput"]])
+@pytest.mark.parametrize("name", ["ake", "shop.commands.take"])
+def test_an_unknown_name_is_an_error_that_lists_the_near_ones(action, name):
+    with pytest.raises(CommandError, match=f"--command {name} is not the name of a command.*mean {take.name}"):
+        listed(*action, "--command", name)
+
+
+def test_a_last_part_that_two_commands_have_is_an_error_even_if_one_has_no_calls(failed):
+    ScheduledCall.objects.filter(pk=failed).update(command="removed.take")
+    for ids in ([], [failed]):
+        with pytest.raises(CommandError, match=r"can mean removed\.take or "):
+            listed("--cancel", "--noinput", "--command", "take", *ids)
+    assert listed("--command", take.name) == {}
+    assert listed("--command", "removed.take") == {"failed": "failed"}
+
+
+def test_a_declared_schedule_can_be_listed_before_a_leader_has_had_it(monkeypatch):
+    monkeypatch.setattr(take, "cron", "0 * * * *")
+    assert json.loads(raft("scheduled", "--json", "--schedule=take")[1]) == {"schedules": []}
+    with pytest.raises(CommandError, match=f"not the name of a periodic command.*mean {take.name}"):
+        raft("scheduled", "--schedule=tkae")
 
 
 def test_a_schedule_is_selected_by_its_last_part_unless_two_have_it():

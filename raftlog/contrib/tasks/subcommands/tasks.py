@@ -15,13 +15,14 @@ from typing import Any, Final
 from uuid import UUID
 
 from django.core.management.base import CommandError, CommandParser
-from django.db.models import Count, QuerySet
+from django.db.models import Count, Q, QuerySet
 
-from raftlog.contrib.tasks.requirements import require_app
+from raftlog.contrib.tasks.declared import declared_paths
+from raftlog.contrib.tasks.requirements import require_app, task_model
 from raftlog.contrib.tasks.unfinished import MAX_RETRIED, find_unfinished, requeue
 from raftlog.contrib.tasks.waiting import QUEUE_FIELDS, find_waiting
 from raftlog.management.confirm import add_noinput_argument, confirm
-from raftlog.management.options import select_named
+from raftlog.management.options import select_name
 from raftlog.management.output import Output, table
 
 FRESH_READS = True
@@ -39,8 +40,9 @@ def add_arguments(parser: CommandParser) -> None:
 
 def run(options: dict[str, Any], output: Output) -> None:
     require_app()
+    selection = _selection(options)
     unfinished = find_unfinished()
-    tasks = _selected(unfinished.exhausted | unfinished.unknown, options)
+    tasks = (unfinished.exhausted | unfinished.unknown).filter(selection)
     rows = _describe(tasks)
     ids = [row["id"] for row in rows]
     if missing := sorted(set(map(str, options["ids"])) - set(ids)):
@@ -60,16 +62,17 @@ def run(options: dict[str, Any], output: Output) -> None:
         output.result({"discarded": count})
         output.line(f"Deleted {count} task(s).", style="green")
     else:
-        _list(rows, _count_waiting(_selected(find_waiting(), options)), output)
+        _list(rows, _count_waiting(find_waiting().filter(selection)), output)
 
 
-def _selected(tasks: QuerySet[Any], options: dict[str, Any]) -> QuerySet[Any]:
-    if options["task"]:
-        paths = tasks.order_by().values_list("task_path", flat=True).distinct()
-        tasks = tasks.filter(task_path__in=select_named(paths, options["task"]))
+def _selection(options: dict[str, Any]) -> Q:
+    selection = Q()
+    if given := options["task"]:
+        stored = task_model().objects.order_by().values_list("task_path", flat=True).distinct()
+        selection &= Q(task_path=select_name([*stored, *declared_paths(given)], given, option="--task", kind="task"))
     if options["ids"]:
-        tasks = tasks.filter(pk__in=options["ids"])
-    return tasks
+        selection &= Q(pk__in=options["ids"])
+    return selection
 
 
 def _count_waiting(tasks: QuerySet[Any]) -> list[dict[str, Any]]:
