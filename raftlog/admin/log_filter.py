@@ -37,6 +37,8 @@ from raftlog.apply.transactions.write_set import (
     decode_outline,
     decode_write_set,
 )
+from raftlog.commands.failures import decrypt_failure
+from raftlog.commands.values.encryption import KeyMissing, decrypt
 from raftlog.exceptions.consensus import InvalidEntry
 from raftlog.operations.inspection.entries import FAILED, REJECTED, ROLLED_BACK, SUCCEEDED
 from raftlog.raft.consensus.entries import HEADER_BYTES, SCHEMA, TRANSACTION
@@ -161,12 +163,12 @@ class LogFilter:
     def may_match(self, payload: bytes, is_rejected: bool) -> bool:
         if self._is_object_hidden:
             return False
-        if self._needles:
-            lowered = payload.lower()
-            if not all(any(needle in lowered for needle in needles) for needles in self._needles):
-                return False
         if self._kind != ALL and payload[0] not in _ENTRY_KINDS[self._kind]:
             return False
+        if self._needles:
+            lowered = b"".join([payload, *_decrypted_parts(payload)]).lower()
+            if not all(any(needle in lowered for needle in needles) for needles in self._needles):
+                return False
         if payload[0] not in (TRANSACTION, SCHEMA):
             return True
         outline = decode_outline(payload)
@@ -207,6 +209,15 @@ class LogFilter:
         except InvalidEntry, IndexError:  # the entry is described without rows
             return False
         return False
+
+
+def _decrypted_parts(payload: bytes) -> Iterator[bytes]:
+    """Yield the arguments and the outcome of each call in an entry."""
+    outline = decode_outline(payload) if payload[0] in (TRANSACTION, SCHEMA) else None
+    for call in outline.group.calls if outline is not None and outline.group is not None else ():
+        with suppress(KeyMissing):
+            yield decrypt(call.body)
+            yield decrypt_failure(call.result).text.encode() if call.status == ports.FAILED else decrypt(call.result)
 
 
 def is_bookkeeping(item: dict[str, Any]) -> bool:

@@ -41,6 +41,7 @@ class PublicReader(RedactingReader):
         hides_rows: bool = True,
     ) -> None:
         super().__init__(source, columns, NO_VALUES if access is None else visibility_for(access), rejections)
+        self.shows_outcome_texts = access is not None and access.is_superuser
         self._access = access if hides_rows else None
 
     def describe(self, entry: Entry, known: Rejections | None) -> list[dict[str, Any]]:

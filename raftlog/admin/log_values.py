@@ -16,7 +16,8 @@ from django.utils.text import capfirst
 from raftlog.admin.row_access import RowAccess
 from raftlog.admin.stored_values import has_one_spelling, python_value
 from raftlog.apply.metadata.table_names import models_by_table
-from raftlog.operations.inspection.secrets import SECRET, is_hidden
+from raftlog.commands.values.secret_values import HIDDEN_NAME
+from raftlog.operations.inspection.secrets import is_hidden
 
 MAX_CELL: Final = 200  # characters of a column's value
 EMPTY: Final = "-"  # the admin's default for `empty_value_display`
@@ -80,7 +81,7 @@ class FieldDisplay:
     def _look_up_names(self, field: Any, keys: set[Any]) -> None:
         model, target = field.related_model, field.target_field
         self._related_names |= {(field, key): str(key) for key in keys}
-        if SECRET.search(model._meta.db_table):
+        if HIDDEN_NAME.search(model._meta.db_table):
             return
         with suppress(Exception):
             objects = _objects_by_key(model, target, keys)
@@ -106,7 +107,7 @@ def _objects_by_key(model: Any, field: Any, keys: set[Any]) -> dict[Any, models.
 def _public_name(instance: models.Model) -> str:
     """Return the object's name, or "" if that contains the value of a secret column."""
     name = str(instance)
-    fields = [field for field in instance._meta.concrete_fields if SECRET.search(field.column or "")]
+    fields = [field for field in instance._meta.concrete_fields if HIDDEN_NAME.search(field.column or "")]
     secrets = [field.value_from_object(instance) for field in fields]
     return "" if any(str(secret) in name for secret in secrets if secret) else name
 

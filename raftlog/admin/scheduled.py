@@ -22,7 +22,9 @@ from raftlog.utils import clock
 lazy from raftlog.admin.log_values import readable
 lazy from raftlog.commands.scheduling import schedule, schedule_table
 lazy from raftlog.commands.values import codec, named
-lazy from raftlog.operations.inspection.secrets import failure_without_secrets, without_secrets
+lazy from raftlog.operations.inspection.redacting_reader import redact_call
+lazy from raftlog.operations.inspection.scheduled_calls import describe_scheduled
+lazy from raftlog.operations.inspection.secrets import without_secrets
 
 LISTED_CHARACTERS: Final = 100  # of a call's arguments, in the list
 STATE_NAMES: Final = {
@@ -61,7 +63,7 @@ class CommandFilter(admin.SimpleListFilter):
 
 
 class ScheduledCallAdmin(ConfirmedActionsAdmin):
-    """Keys, arguments, actors and messages require the permission `read_arguments` (rule: secrets)."""
+    """Keys, arguments and actors require the permission `read_arguments`, and messages a superuser (rule: secrets)."""
 
     actions = ("run_now", "cancel")
     list_filter = (StateFilter, CommandFilter)
@@ -73,7 +75,9 @@ class ScheduledCallAdmin(ConfirmedActionsAdmin):
         return ("__str__", "due", "state", *(("key", "short_arguments") if _may_read_arguments(request) else ()))
 
     def get_fields(self, request: HttpRequest, obj: Any = None) -> tuple[str, ...]:
-        private = ("key", "arguments", "context", "actor", *(("traceback",) if obj and obj.failure else ()))
+        user: Any = request.user
+        shows_failure = obj and obj.failure and user.is_superuser
+        private = ("key", "arguments", "context", "actor", *(("traceback",) if shows_failure else ()))
         return ("command", "due", "state", "failed_attempts", *(private if _may_read_arguments(request) else ()))
 
     def get_search_fields(self, request: HttpRequest) -> tuple[str, ...]:
@@ -141,13 +145,10 @@ class ScheduledCallAdmin(ConfirmedActionsAdmin):
 
     @admin.display(description=_("traceback"))
     def traceback(self, call: ScheduledCall) -> str:
-        failure, body = read_failure(bytes(call.failure)), _body_of(call)
-        arguments = named.plain(body.arguments) if body else {}
-        message, traceback = failure_without_secrets(
-            call.command, arguments, failure.name, failure.text, failure.traceback
-        )
+        redact_call(described := describe_scheduled(call))
+        message, traceback = described["message"], described["traceback"]
         text = traceback if message in traceback else f"{traceback}\n{message}"
-        return format_html("<pre>{}</pre>", text.strip())
+        return format_html("<pre>{}</pre>", text.strip() or _("Hidden, because the call may involve a secret."))
 
     # Actions
 

@@ -16,7 +16,7 @@ from raftlog.commands.context import CommandContext
 from raftlog.commands.values.codec import CannotEncode
 from raftlog.commands.values.named import Mismatch, is_same, plain
 from raftlog.commands.values.value_type import ValueType
-from raftlog.django_internals.sensitive import sensitive_parameters
+from raftlog.django_internals.sensitive import sensitive_variables_of
 from raftlog.exceptions import InvalidArguments
 
 
@@ -49,7 +49,7 @@ class Arguments:
         self.parameters = {parameter.name: parameter for parameter in parameters[takes_context:]}
         self.required = [name for name, parameter in self.parameters.items() if parameter.default is parameter.empty]
         self.names = frozenset(self.parameters)
-        self.sensitive = sensitive_parameters(function, self.names)
+        self.sensitive = sensitive_variables_of(function, self.names)  # local variables too
         self.types = {
             name: annotated_type(function, repr(name), parameter.annotation, is_optional=parameter.default is None)
             for name, parameter in self.parameters.items()

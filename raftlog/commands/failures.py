@@ -160,14 +160,16 @@ def encode_failure(error: BaseException, declared: tuple[type[Exception], ...] =
 
 
 def encrypt_failure(result: bytes) -> bytes:
-    """Return the failure with nothing readable but its class (rule: secret outcomes)."""
+    """Return the failure with nothing readable but its class (rule: encrypted calls)."""
     failure = read_failure(result)
     texts = encrypt(msgspec.msgpack.encode([failure.text, failure.traceback]))
     state = failure.state and encrypt(failure.state)
     return msgspec.msgpack.encode(replace(failure, text="", traceback="", state=state, encrypted_texts=texts))
 
 
-def _decrypted(failure: Failure) -> Failure:
+def decrypt_failure(result: bytes) -> Failure:
+    """Return a recorded failure with its texts and its state. Without the secret, its text says what is missing."""
+    failure = read_failure(result)
     if not failure.encrypted_texts:
         return failure
     try:
@@ -179,7 +181,7 @@ def _decrypted(failure: Failure) -> Failure:
 
 def decode_failure(result: bytes) -> Exception:
     """Return the exception to raise at the caller for a recorded failure."""
-    failure = _decrypted(read_failure(result))
+    failure = decrypt_failure(result)
     error = _exception_for(failure)
     if failure.traceback:
         error.__cause__ = CommandTraceback(f"the command's function was here:\n{failure.traceback.rstrip()}")

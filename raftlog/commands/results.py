@@ -17,7 +17,9 @@ def decode_result(encoded: bytes, result_type: ValueType | None = None) -> Any:
     try:
         result = codec.decode(decrypt(encoded))
     except KeyMissing as error:
-        raise TypeError(f"the call has committed, but its result {error}. Do not repeat the call") from None
+        raise TypeError(
+            f"the call has committed and taken effect, but its result {error}. Do not repeat the call"
+        ) from None
     if not isinstance(result, codec.TypedResult):
         return result
     committed = f"the call of {result.function!r} has committed, but"

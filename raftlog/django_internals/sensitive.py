@@ -11,16 +11,17 @@ from raftlog.utils.upstream import require_use
 require_use(debug, "sensitive_variables")
 
 _WRAPPER_CODE: Final = debug.sensitive_variables()(print).__code__
+_ALL_LOCALS: Final = "*"
 
 
-def sensitive_parameters(function: Callable[..., Any], parameters: Collection[str]) -> frozenset[str]:
-    """Return those of the parameters that the decorator marks, also from beneath other decorators."""
+def sensitive_variables_of(function: Callable[..., Any], parameters: Collection[str]) -> frozenset[str]:
+    """Return the parameters and variables that the decorator marks, also from beneath other decorators."""
     marked: set[str] = set()
 
     def collect(layer: Any) -> bool:
         if getattr(layer, "__code__", None) is _WRAPPER_CODE:
-            marked.update(inspect.getclosurevars(layer).nonlocals["variables"] or parameters)
+            marked.update(inspect.getclosurevars(layer).nonlocals["variables"] or [*parameters, _ALL_LOCALS])
         return False
 
     inspect.unwrap(function, stop=collect)
-    return frozenset(marked.intersection(parameters))
+    return frozenset(marked)

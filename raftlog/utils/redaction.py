@@ -1,14 +1,14 @@
 """Keeps values and credentials out of the status, log records and errors (rule: secrets). Thread-safe."""
 
 import re
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 OMITTED: Final = "…"
 # What follows these is a value: PostgreSQL's data exceptions, and text that Python's sqlite3 cannot decode.
 _BEFORE_VALUE: Final = re.compile(r"(\bDataError:|\bwith text(?= ')).*")
-_USER_INFO: Final = re.compile(r"(?<=://)\S*@")
-_QUERY_STRING: Final = re.compile(r"\?[\w.%-]+=[^\s'\"]*")
+_USER_INFO: Final = re.compile(r"(?<=://)(?:(?!://)\S)*(?=@)")
+_QUERY_STRING: Final = re.compile(r"(?<=\?)[\w.%-]+=[^\s'\"]*")
 
 
 class SecretString(str):
@@ -33,6 +33,8 @@ def error_without_values(text: str) -> str:
     return _BEFORE_VALUE.sub(rf"\1 {OMITTED}", text.partition("\n")[0])
 
 
-def without_credentials(text: str) -> str:
+def without_credentials(text: str, placeholder: Callable[[str], str] = lambda _: OMITTED) -> str:
     """Remove the user, the password and the query string, which may be a signature, from each URL in `text`."""
-    return _QUERY_STRING.sub(f"?{OMITTED}", _USER_INFO.sub(f"{OMITTED}@", text))
+    for pattern in (_USER_INFO, _QUERY_STRING):
+        text = pattern.sub(lambda found: placeholder(found[0]), text)
+    return text

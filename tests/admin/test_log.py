@@ -32,7 +32,7 @@ def bank(pages):
         entry(Statement("CREATE TABLE bank_note (id)", []), kind=SCHEMA),
         call("bank.open_account", {"name": "Émile"}, Inserts(ACCOUNT, [[300, "Émile"]]), result=300, actor=ADA),
         entry(Updates(ACCOUNT, [1], [[300, HASH, "Zoe"], [2, HASH, "Max"]]), Deletes(NOTE, [[300, HASH]]), actor=BOB),
-        call("bank.transfer", {"amount": 2, "token_of": 1, "ids": (TOKEN,)}, result=TRACEBACK, actor=BOB),
+        call("bank.transfer", {"amount": 2, "ids": (TOKEN,)}, result=TRACEBACK, actor=BOB),
         entry(Addition("bank_account", '"bank_account"."id" = ?', [2], 1, {"balance": 5}, {})),
         entry(Inserts(DJANGO_SESSION, [["key", "data"]]), actor=ADA),
         call("raftlog_locks.renew", {}),

@@ -5,14 +5,17 @@ from decimal import Decimal
 
 import pytest
 
+from demo_site.bank.commands import pay_in
 from raftlog.apply.failures import Failure
+from raftlog.apply.features import SUPPORTED
 from raftlog.apply.transactions.results import ApplyResult, ApplyStatus, encode_apply_result
-from raftlog.apply.transactions.write_set import FAST_PATH, Inserts, Updates
+from raftlog.apply.transactions.write_set import FAST_PATH, EndOfCall, Inserts, Updates
+from raftlog.commands.running.stored_call import record_to_store
 from raftlog.commands.values import codec
 from raftlog.operations.inspection.entries import Columns
 from raftlog.raft.consensus.entries import proposal_key
 from raftlog.raft.server.ports import FAILED
-from tests.admin.log_pages import ACCOUNT, KEY, NOTE, call, entry, text_of
+from tests.admin.log_pages import ACCOUNT, KEY, NOTE, call, entry, record, text_of
 from tests.management.raft.log_output import SESSION
 
 VIOLATION = 'new row violates check constraint "positive"\nDETAIL:  Failing row contains (1, -5, two\nlines MARKER).'
@@ -31,15 +34,32 @@ def failure(name, message, kept=10_000):
         (failure("django.db.utils.DataError", 'invalid input syntax for type uuid: "MARKER"'), "type uuid"),
         (failure("shop.Overdrawn", f"failed with {VIOLATION!r}"), "positive"),
         (Failure("ExceptionGroup", "several", f"ExceptionGroup: several\n    {VIOLATION}"), "positive"),
-        (failure("ValueError", "the card 'card-MARKER' has expired"), "has expired"),
         ({"error": VIOLATION}, "positive"),
     ],
 )
-def test_a_failure_quotes_neither_a_row_nor_a_secret_argument(pages, result, remains):
-    pages.payloads.append(call("shop.pay", {"card_token": "card-MARKER"}, result=result))
+def test_a_failure_quotes_no_row(pages, result, remains):
+    pages.payloads.append(call("shop.pay", {"card": 7}, result=result))
     markup = pages.markup() + pages.markup("1/")
     assert ("MARKER" in markup, remains in markup) == (False, True)
     assert pages.indices("q=MARKER") == []
+
+
+def test_the_failure_of_a_call_with_a_secret_argument_has_only_its_class(pages):
+    result = failure("ValueError", "the card 'card-MARKER' has expired")
+    pages.payloads.append(call("shop.pay", {"card_token": "card-MARKER"}, result=result))
+    markup = pages.markup() + pages.markup("1/")
+    assert ("MARKER" in markup, "ValueError" in markup) == (False, True)
+    assert pages.indices("q=MARKER") == []
+
+
+def test_the_search_finds_what_its_user_may_see_in_an_encrypted_call(pages):
+    for result in ({"code": "a-result", "order": 4711}, failure("ValueError", "a-message")):
+        stored = record_to_store(record("bank.pay_in", {"name": "an-argument"}, result=result), pay_in, SUPPORTED)
+        pages.payloads.append(entry(EndOfCall(0), calls=[stored]))
+    assert not any(b"a-" in payload or b"an-" in payload for payload in pages.payloads)
+    words = ("an-argument", "4711", "a-result", "a-message")
+    assert [pages.indices(f"q={word}") for word in words] == [[2, 1], [1], [1], [2]]
+    assert [pages.indices(f"q={word}", ["raftlog.read_arguments"]) for word in words] == [[2, 1], [1], [], []]
 
 
 def test_the_reason_for_a_rejection_quotes_no_row(pages):

@@ -33,8 +33,9 @@ LOG = [
 ]
 REFUSAL = ApplyResult(ApplyStatus.REFUSED, "DataError: a-refusal")
 ACCOUNTS = {"an-insert", "an-update", "424242"}
-ARGUMENTS = {"an-argument", "a-result", "a-failure", "a-traceback", "a-key-row", "717171", "a-request", "a-caller"}
-VALUES = ACCOUNTS | ARGUMENTS | {"a-relation", "a-raw-row", "a-literal", "a-refusal", "a-username"}
+OUTCOMES = {"a-result", "a-failure", "a-traceback"}
+ARGUMENTS = {"an-argument", "a-key-row", "717171", "a-request", "a-caller"}
+VALUES = ACCOUNTS | ARGUMENTS | OUTCOMES | {"a-relation", "a-raw-row", "a-literal", "a-refusal", "a-username"}
 
 
 @pytest.fixture

@@ -51,8 +51,8 @@ def as_staff(with_admin, settings, client, monkeypatch):
         "django.contrib.messages.middleware.MessageMiddleware",
     ]
 
-    def sign_in(*codenames):
-        user = User.objects.create(username=str(codenames), is_staff=True)
+    def sign_in(*codenames, is_superuser=False):
+        user = User.objects.create(username=str(codenames), is_staff=True, is_superuser=is_superuser)
         user.user_permissions.set(Permission.objects.filter(codename__in=codenames))
         client.force_login(user)
         return client
@@ -83,7 +83,9 @@ def values_on(client, failed):
 def test_values_are_shown_only_with_the_permission_for_arguments(as_staff, failed):
     assert as_staff("view_cluster", "read_arguments").get(LIST).status_code == 403
     assert values_on(as_staff("view_scheduledcall", "delete_scheduledcall"), failed) == set()
-    assert values_on(as_staff("view_scheduledcall", "delete_scheduledcall", "read_arguments"), failed) == VALUES
+    reader = as_staff("view_scheduledcall", "delete_scheduledcall", "read_arguments")
+    assert values_on(reader, failed) == VALUES - {"a-message"}
+    assert values_on(as_staff(is_superuser=True), failed) == VALUES
 
 
 def test_neither_a_search_nor_a_filter_confirms_a_hidden_value(as_staff, failed):
@@ -136,7 +138,7 @@ def test_a_cancellation_that_comes_too_late_says_so(as_staff, failed):
 @pytest.mark.parametrize(("state", "seconds"), [("retrying", 3600), ("overdue", -3600)])
 def test_a_call_that_is_retried_shows_its_latest_attempt(as_staff, failed, state, seconds):
     ScheduledCall.objects.filter(pk=failed).update(failed_at=0, run_after=clock.wall_microseconds() + seconds * 10**6)
-    client = as_staff("view_scheduledcall", "read_arguments")
+    client = as_staff(is_superuser=True)
     page = client.get(LIST, {"state": state})
     assert page.context["cl"].result_count == 1
     assert f"{state.title()}: attempt 1 of 20 ended with OutOfStock" in page.text
@@ -198,7 +200,7 @@ def test_an_action_that_a_running_call_outlasts_asks_to_try_again(as_staff, decl
 def test_a_traceback_does_not_quote_the_failing_row(as_staff, failed):
     error = IntegrityError("is violated\nDETAIL:  Failing row contains (MARKER).")
     ScheduledCall.objects.filter(pk=failed).update(failure=failures.encode_failure(error))
-    page = as_staff("view_scheduledcall", "read_arguments").get(f"{LIST}{failed}/change/").text
+    page = as_staff(is_superuser=True).get(f"{LIST}{failed}/change/").text
     assert ("is violated" in page, "MARKER" in page) == (True, False)
 
 

@@ -21,8 +21,10 @@ from raftlog.apply.transactions.write_set import (
 )
 from raftlog.client.refusals import refusal_of
 from raftlog.commands.decorator import Command
+from raftlog.commands.failures import decrypt_failure
 from raftlog.commands.idempotency.idempotency_key import IdempotencyName
 from raftlog.commands.values import codec
+from raftlog.commands.values.encryption import decrypt
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.raft.consensus.entries import (
     COMMAND,
@@ -147,8 +149,10 @@ def apply_all(
 def value_or_failure(outcome: Outcome):
     """The return value of a command that was applied. Otherwise ("failed" or "refused", the error's name, its text)."""
     if outcome.status == APPLIED:
-        return codec.decode(outcome.result)
+        return codec.decode(decrypt(outcome.result))
     name, text = refusal_of(outcome)
+    if outcome.status == FAILED:
+        text = decrypt_failure(outcome.result).text
     return {FAILED: "failed", REFUSED: "refused"}[outcome.status], name, text
 
 

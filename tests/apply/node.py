@@ -9,6 +9,7 @@ from math import inf
 import msgspec
 from django.db import connections
 
+from raftlog.apply import features
 from raftlog.apply.transactions.write_set import CHANGES_PRIMARY, FORMAT, Primary, WriteSet, encode_write_set
 from raftlog.client.node_log import log_for
 from raftlog.client.propose import proposing_directly
@@ -66,6 +67,10 @@ class OneNode(Proposer):
         )
         log_for("default").commit(write_set, encode_write_set(write_set), None, None)
         self.epoch = self.machine.last_applied
+
+    def raise_feature_version(self):
+        entry = features.encode(features.SUPPORTED)
+        self.call(lambda: self.machine.apply(batch([entry], self.machine.last_applied + 1)))
 
     def propose(self, payloads, timeout, done):
         if self.unavailable:

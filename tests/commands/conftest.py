@@ -30,11 +30,21 @@ __all__ = [
 
 @pytest.fixture(params=["sqlite", LONG_POSTGRESQL])
 def leader(request, tmp_path, django_db_blocker, monkeypatch):
-    """A OneNode on each engine. A slow machine does not end its groups early."""
+    """A OneNode on each engine. A slow machine does not end its groups early.
+
+    It has the newest feature version, unless the test also requests `older_hosts`.
+    """
     monkeypatch.setattr(group, "GROUP_TIME", 60)
     settings = sqlite_settings(tmp_path) if request.param == "sqlite" else postgresql.settings(0)
     with django_db_blocker.unblock(), one_node(settings, *MODELS, IdempotencyKey) as made:
+        if "older_hosts" not in request.fixturenames:
+            made.raise_feature_version()
         yield made
+
+
+@pytest.fixture
+def older_hosts():
+    """Keeps `leader` at the first feature version."""
 
 
 @pytest.fixture

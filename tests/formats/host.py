@@ -39,7 +39,7 @@ Session.objects.filter(pk={keys!r}[1]).delete()
 
 class Host:
     def __init__(self, cluster, connect):
-        self.cluster, self.node, self._connect = cluster, cluster["a"], connect
+        self.cluster, self.node, self.connect = cluster, cluster["a"], connect
 
     def start(self):
         self.node.start()
@@ -57,19 +57,27 @@ class Host:
     def finish_pending_work(self):
         self.node.shell("from tests.formats import pending_work; pending_work.finish()")
 
+    def wait_until_archived(self):
+        """Return the index of the last entry."""
+        last = self.cluster.wait_all_applied(BOUND)
+        self.cluster.wait_for(
+            lambda found: found["a"]["parts"]["backups"]["schedule"]["archived_index"] >= last, BOUND, "all is archived"
+        )
+        return last
+
     def contents(self, index):
         """The rows and the running hash, which covers the result and the changed rows of every entry.
 
         The hash is that after entry `index`, because a node that starts may add entries, such as a new primary's.
         """
-        with contextlib.closing(self._connect()) as raw:
+        with contextlib.closing(self.connect()) as raw:
             rows = raw.execute(ROWS).fetchall()
         running_hash = self.node.client().send(GetRunningHashes(index), BOUND).at
         return {"rows": dict(rows), "index": index, "running hash": running_hash.hex()}
 
 
 @contextlib.contextmanager
-def host(vendor, directory, now):
+def host(vendor, directory, now, settings_module="tests.formats.settings"):
     """Yield a Host that is not running, and has no files and an empty database. Its clock starts at `now`."""
     with contextlib.ExitStack() as stack:
         database, connect = "", lambda: sqlite3.connect(f"file:{directory}/a/db.sqlite3?mode=ro", uri=True)
@@ -90,9 +98,7 @@ def host(vendor, directory, now):
             "TEST_BACKUPS": str(directory / "backups"),
             "TEST_CLOCK_SHIFT": str(round(now.timestamp() - time.time())),
         }
-        cluster = HostCluster(
-            1, directory, settings_module="tests.formats.settings", options=OPTIONS, environment=environment
-        )
+        cluster = HostCluster(1, directory, settings_module=settings_module, options=OPTIONS, environment=environment)
         yield Host(stack.enter_context(cluster), connect)
 
 
@@ -106,11 +112,7 @@ def store(vendor, target):
         made.node.manage("raft", "backup", "--storage", "backups")
         made.write("def")
         made.leave_pending_work("archive")
-        last = made.cluster.wait_all_applied(BOUND)
-        made.cluster.wait_for(
-            lambda found: found["a"]["parts"]["backups"]["schedule"]["archived_index"] >= last, BOUND, "all is archived"
-        )
-        contents = made.contents(last)
+        contents = made.contents(made.wait_until_archived())
         made.node.stop(BOUND)
         made.node.log_file.unlink()
         forget_location(directory / "a" / "raft" / DATABASE, vendor)

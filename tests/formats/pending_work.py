@@ -53,6 +53,7 @@ def finish():
     tenant.set("south")
     check_waiting_calls()
     check_failed_calls()
+    check_history()
     for part in PARTS:
         check_idempotency_keys(part)
         check_lock(part)
@@ -73,6 +74,16 @@ def check_failed_calls():
     wait_until(lambda: not scheduled())
     for part in PARTS:
         assert_effect(f"failed {part}", "succeeded")
+
+
+def check_history():
+    """Each release has stored arguments and outcomes in its own way."""
+    refunds = list(raftlog.history(since=None, commands=[refund]))
+    assert [(call.arguments["name"], call.result) for call in refunds] == [
+        (f"refund {part}", RECEIPT) for part in PARTS
+    ]
+    failures = [call.error for call in raftlog.history(since=None, commands=[fail_at_first]) if call.error]
+    assert ["too early" in str(error) for error in failures] == [True] * len(PARTS), failures
 
 
 def check_idempotency_keys(part):

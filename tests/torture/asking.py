@@ -15,7 +15,9 @@ from typing import Any, Final, Protocol
 import msgspec
 
 from raftlog.client.refusals import refusal_of
+from raftlog.commands.failures import decrypt_failure
 from raftlog.commands.values import codec
+from raftlog.commands.values.encryption import decrypt
 from raftlog.exceptions import CommandFailed, OutcomeUnknown, Overloaded, SessionExpired
 from raftlog.exceptions.base import NotInLog
 from raftlog.exceptions.proposals import NodeUnavailable
@@ -182,9 +184,11 @@ class RawAsker:
         if outcome.status == ports.UNKNOWN:
             return Answer(records.UNANSWERED, None, 0, node, attempts)
         if outcome.status == ports.APPLIED:
-            output = codec.decode(outcome.result)
+            output = codec.decode(decrypt(outcome.result))
             return Answer(records.APPLIED, output, outcome.index, node, attempts)
         name, text = refusal_of(outcome)
+        if outcome.status == ports.FAILED:
+            text = decrypt_failure(outcome.result).text
         end, problem = end_of_failure(action, name, text)
         if outcome.status == ports.REFUSED:
             end, problem = records.UNANSWERED, f"{action} was refused for its session: {name}: {text}"

@@ -67,7 +67,9 @@ def test_a_rolling_upgrade_fails_no_request_and_loses_no_write(cluster, applicat
         applications.wait_for_round()
         operate_mixed_cluster(cluster, leader, joining)
         sign_ups.add(leader, f"led-by-{leader_build}")
-        sign_ups.repeat(cluster.host_with(cluster.other_than(leader.build)))
+        other = cluster.host_with(cluster.other_than(leader.build))
+        sign_ups.repeat(other)
+        sign_ups.read(other, f"led-by-{leader_build}")
         applications.wait_for_round()
         applications.stop(host)
         applications.start(host, cluster.new)
@@ -75,6 +77,7 @@ def test_a_rolling_upgrade_fails_no_request_and_loses_no_write(cluster, applicat
     upgrade(cluster, applications, a)
     sign_ups.add_encrypted(cluster, a)
     sign_ups.repeat(b)
+    sign_ups.read(b, "upgraded")
     applications.wait_for_round()
     for host in cluster:
         applications.stop(host)

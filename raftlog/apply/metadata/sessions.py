@@ -19,7 +19,7 @@ from django.apps import apps
 from django.core.management import get_commands
 
 from raftlog.apply.failures import REFUSED_OTHERWISE, SESSION_EXPIRED
-from raftlog.apply.metadata.applied import read_applied
+from raftlog.apply.metadata.applied import Applied, read_applied
 from raftlog.apply.transactions.fragments import EXPIRE, FRAGMENT_TABLE, FRAGMENT_TTL
 from raftlog.raft.consensus.entries import ClientHeader
 from raftlog.raft.server.ports import APPLIED, REFUSED, UNKNOWN, Outcome
@@ -235,10 +235,10 @@ def _refusal(session: Session, header: ClientHeader, log_time: int) -> Result | 
 
 
 @contextlib.contextmanager
-def read_sessions(connection: Any) -> Iterator[Sessions]:
-    """Yield the sessions in the database of a Django connection, for reading only."""
+def read_sessions(connection: Any, applied: Applied | None = None) -> Iterator[Sessions]:
+    """Yield the sessions in the database of a Django connection, for reading only. Pass `applied` if you have it."""
     with connection.cursor() as cursor:
-        yield Sessions(cursor, read_applied(connection).sessions)
+        yield Sessions(cursor, (applied or read_applied(connection)).sessions)
 
 
 def refused(text: str, name: str = REFUSED_OTHERWISE) -> Result:

@@ -86,7 +86,7 @@ class IdempotencyKey(models.Model):
 
     # A hash of the scope, the key and its namespace, as 32 hex digits.
     id: models.CharField[str, str] = models.CharField(primary_key=True, max_length=32)
-    # Scope and key, as the caller gave them.
+    # Empty, because either may be a secret. Only the rows of earlier releases have them.
     scope: models.CharField[str, str] = models.CharField(max_length=200)
     key: models.CharField[str, str] = models.CharField(max_length=200)
     # Digest of the operation and its arguments. Another operation must not use the same key.
@@ -100,7 +100,7 @@ class IdempotencyKey(models.Model):
         app_label = "raftlog"
 
     def __str__(self) -> str:
-        return f"{self.scope} {self.key}".strip()
+        return self.id
 
 
 class ScheduledCall(models.Model):

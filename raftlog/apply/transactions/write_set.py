@@ -379,14 +379,15 @@ class CallRecord(msgspec.Struct, array_like=True, frozen=True):
 
     header: bytes  # of the caller's payload, with the client session and sequence number
     name: str
-    # The rest of that payload, for display. The field is empty if the payload is large and the entry has fragments.
+    # The rest of that payload, for display (rule: encrypted calls). Empty if it is large and the entry has fragments.
     body: bytes
     status: int  # APPLIED, FAILED or SKIPPED
     result: bytes  # as in an Outcome
     is_repeat: bool = False  # whether the function did not run, because the call's idempotency key had a result
-    kept_actor: Actor | None = None  # that of `body`, if that has been dropped. See actor_of()
+    kept_actor: Actor | None = None  # that of `body`, if that is encrypted or empty. See actor_of()
     has_hooks: bool = False  # whether the caller is to wait for `on_commit()` hooks
     is_rolled_back: bool = False  # whether the function returned a result, but its changes were rolled back
+    is_sensitive: bool = False  # whether the function had `@sensitive_variables`, which a reader's release may lack
 
     @property
     def is_scheduled(self) -> bool:
@@ -415,7 +416,7 @@ _call_body_decoder = msgspec.msgpack.Decoder(_CallBody)
 def actor_of(call: CallRecord) -> Actor | None:
     """Return the actor of a call, without decoding its arguments."""
     try:
-        return _call_body_decoder.decode(call.body).context.actor if call.body else call.kept_actor
+        return call.kept_actor or _call_body_decoder.decode(call.body).context.actor
     except DECODE_ERRORS:
         return None
 

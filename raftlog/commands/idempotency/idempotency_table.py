@@ -22,6 +22,7 @@ from django.db import IntegrityError, OperationalError, connections
 from raftlog.apply.metadata.tables import IdempotencyKey
 from raftlog.client import effects
 from raftlog.commands.values.codec import DIGEST_BYTES, Keyed
+from raftlog.commands.values.encryption import can_decrypt, encrypt, is_encrypted
 from raftlog.conf import current_settings
 from raftlog.exceptions import IdempotencyKeyReused
 from raftlog.exceptions.database import TransactionConflict, UniqueConflict
@@ -32,12 +33,18 @@ FORGOTTEN_AT_ONCE: Final = 1_000  # or slightly more, because keys that expire t
 # The row counts as expired until record() completes it, so that its own transaction cannot take it for a result.
 _CLAIM: Final = (
     f"INSERT INTO {IdempotencyKey._meta.db_table} (id, scope, key, digest, expires_at, result) "
-    "VALUES (%s, %s, %s, '', -1, '') ON CONFLICT DO NOTHING"
+    "VALUES (%s, '', '', '', -1, '') ON CONFLICT DO NOTHING"
 )
 _CLAIM_ATTEMPTS: Final = 2  # the first may find an expired row
 _SERIALIZATION_FAILURE: Final = "40001"
 _WAIT_ENDED: Final = ("40P01", "55P03", "57014")  # a deadlock, lock_timeout and statement_timeout
 _IN_USE: Final = "the idempotency key {!r} is in use by a concurrent transaction. Retry this transaction"
+_OWN_KEY: Final = "Nothing was done. Give each operation its own key"
+# An earlier release has stored some results in plain text, and such a row does not show whether its secret is known.
+_MAY_BE_REPEAT: Final = (
+    "That operation has taken effect, and this one was not run. If you have rotated the cluster's secret since, they "
+    "may be the same: list the earlier secret in RAFTLOG['RETIRED_SECRET_KEYS']"
+)
 
 
 class Recorded(NamedTuple):
@@ -68,10 +75,12 @@ def find(alias: str, keyed: Keyed, log_time: int) -> Recorded | None:
     digest, expires_at, result = found[0]
     if log_time > expires_at:
         return Recorded(b"", expires_at, has_expired=True)
-    if not _matches(bytes(digest), keyed):
+    # Without its secret, no digest matches. The call then counts as a repeat, whose result says what is missing.
+    if not _matches(bytes(digest), keyed) and can_decrypt(bytes(result)):
+        advice = _OWN_KEY if is_encrypted(bytes(result)) else _MAY_BE_REPEAT
         raise IdempotencyKeyReused(
             f"the idempotency key {keyed.key!r} was used before for a different operation or with different "
-            "arguments. Nothing was done. Give each operation its own key"
+            f"arguments. {advice}"
         )
     return Recorded(bytes(result), expires_at, has_expired=False)
 
@@ -81,7 +90,7 @@ def _matches(stored: bytes, keyed: Keyed) -> bool:
 
 
 def _signed(keyed: Keyed, secret_key: bytes) -> bytes:
-    """Return a digest against which only a holder of the cluster's secret can try a guess (rule: secret arguments)."""
+    """Return a digest against which only a holder of the cluster's secret can try a guess (rule: encrypted calls)."""
     return hmac.digest(secret_key, b"raftlog idempotency key\0" + keyed.digest, "sha256")[:DIGEST_BYTES]
 
 
@@ -111,7 +120,7 @@ def _insert_or_find(alias: str, keyed: Keyed, log_time: int) -> Recorded:
     pk = row_id(keyed.scope, keyed.key, keyed.namespace)
     for _ in range(_CLAIM_ATTEMPTS):
         with connections[alias].cursor() as cursor:
-            cursor.execute(_CLAIM, [pk, keyed.scope, keyed.key])
+            cursor.execute(_CLAIM, [pk])
             if cursor.rowcount:
                 return Recorded(b"", expires_at=-1, has_expired=True)
         found = find(alias, keyed, log_time)
@@ -121,21 +130,19 @@ def _insert_or_find(alias: str, keyed: Keyed, log_time: int) -> Recorded:
     raise TransactionConflict(_IN_USE.format(keyed.key))
 
 
-def record(
-    alias: str, keyed: Keyed, before: Recorded | None, *, log_time: int, result: bytes, has_secrets: bool = False
-) -> None:
+def record(alias: str, keyed: Keyed, before: Recorded | None, *, log_time: int, result: bytes) -> None:
     """Record an operation, in the transaction of its changes. `before` is the result of claim().
 
     Raises UniqueConflict if the key has been recorded meanwhile.
     """
     pk = row_id(keyed.scope, keyed.key, keyed.namespace)
     expires_at = log_time + lifetime()
-    digest = _signed(keyed, current_settings().secret_keys[0]) if has_secrets else keyed.digest
+    digest, result = _signed(keyed, current_settings().secret_keys[0]), encrypt(result)
     if before is not None:
         unchanged = IdempotencyKey.objects.using(alias).filter(pk=pk, expires_at=before.expires_at)
         if unchanged.update(digest=digest, expires_at=expires_at, result=result):
             return
-    row = IdempotencyKey(pk, keyed.scope, keyed.key, digest, expires_at, result)
+    row = IdempotencyKey(pk, "", "", digest, expires_at, result)
     try:
         IdempotencyKey.objects.using(alias).bulk_create([row])
     except TransactionConflict:

@@ -1,15 +1,16 @@
-"""Encrypts an outcome that may contain a secret. Its caller needs it, but no reader of the log or of a backup does.
+"""Encrypts what a call carries besides its rows, so that a copy of the log or a backup does not reveal it.
 
-Rule: secret outcomes. An encrypted value is PREFIX, a random nonce, and the value under AES-256-GCM. The functions are
+Rule: encrypted calls. An encrypted value is PREFIX, a random nonce, and the value under AES-256-GCM. The functions are
 thread-safe.
 """
 
 import hmac
 import secrets
 from contextlib import suppress
+from functools import cache
 from typing import Final
 
-# Most processes never meet such an outcome.
+# A process that only uses the ORM never needs these.
 lazy from cryptography.exceptions import InvalidTag
 lazy from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
@@ -53,5 +54,14 @@ def decrypt(stored: bytes) -> bytes:
     raise KeyMissing
 
 
+def can_decrypt(stored: bytes) -> bool:
+    try:
+        decrypt(stored)
+    except KeyMissing:
+        return False
+    return True
+
+
+@cache
 def _cipher(secret: bytes) -> AESGCM:
     return AESGCM(hmac.digest(secret, b"raftlog outcome", "sha256"))

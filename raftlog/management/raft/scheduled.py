@@ -23,23 +23,21 @@ examples:
 
 from typing import Any
 
-import msgspec
 from django.core.management.base import CommandError, CommandParser
 from django.db.models import QuerySet
 
-from raftlog.apply.failures import read_failure
 from raftlog.apply.metadata.tables import Schedule, ScheduledCall
 from raftlog.commands.registry import registry
 from raftlog.commands.scheduling import periodic, schedule_table
 from raftlog.commands.scheduling.schedule import cluster_time
 from raftlog.commands.scheduling.scheduled_states import ORDERING, STATES, in_state, state_of
-from raftlog.commands.values import codec, named
 from raftlog.conf import current_settings
 from raftlog.management.confirm import add_noinput_argument, confirm
 from raftlog.management.options import select_name
 from raftlog.management.output import Output, table, utc
 from raftlog.operations.inspection.entries import plain
-from raftlog.operations.inspection.secrets import failure_without_secrets, without_secrets
+from raftlog.operations.inspection.redacting_reader import redact_call
+from raftlog.operations.inspection.scheduled_calls import describe_scheduled
 from raftlog.utils import clock
 from raftlog.utils.users import user_name
 
@@ -204,31 +202,22 @@ def _name_of_command(given: str) -> str:
 
 
 def _describe(call: ScheduledCall, now: int, *, shows_secrets: bool) -> dict[str, Any]:
-    failure = read_failure(bytes(call.failure)) if call.failure else None
-    try:
-        arguments = named.plain(codec.decode_command(call.body).arguments)
-    except msgspec.DecodeError:  # a newer release has stored the call
-        arguments = None
-    message, traceback = (failure.text, failure.traceback) if failure else (None, None)
-    if failure and not shows_secrets:
-        message, traceback = failure_without_secrets(
-            call.command, arguments or {}, failure.name, failure.text, failure.traceback
-        )
-    if arguments and not shows_secrets:
-        arguments = without_secrets(call.command, arguments)
+    described = describe_scheduled(call)
+    if not shows_secrets:
+        redact_call(described)
     return {
         "id": call.pk,
         "command": call.command,
         "key": call.key,
-        "arguments": plain(arguments),
+        "arguments": plain(described["arguments"]),
         "state": state_of(call, now),
         "run_after": utc(call.run_after),
         "due_at": None if call.due_at is None else utc(call.due_at),
         "failed_attempts": call.failed_attempts,
         "failed_at": utc(call.failed_at) if call.failed_at else None,
-        "error": failure.name if failure else None,
-        "message": message,
-        "traceback": traceback,
+        "error": described["exception"],
+        "message": described["message"],
+        "traceback": described["traceback"],
     }
 
 

@@ -10,6 +10,7 @@ from typing import Any, Final
 from raftlog.conf import Settings
 from raftlog.operations.inspection.entries import ALL_VALUES, describe_entry, plain
 from raftlog.operations.inspection.read_log import columns_of
+from raftlog.operations.inspection.redacting_reader import redact_call
 from raftlog.raft.log.access import create_private
 from raftlog.raft.server.component import Component
 from raftlog.raft.server.problems import Problem, WarningCode
@@ -50,6 +51,9 @@ class LostWrites(Component):
                 for index, payload in payloads.items()
                 for item in (describe_entry(index, payload, columns, ALL_VALUES) if payload else [{"index": index}])
             ]
+        for entry in entries:
+            if "command" in entry:
+                redact_call(entry, shows_texts=False)  # the file is not encrypted
         self._directory.mkdir(mode=0o700, exist_ok=True)
         partial = path.with_suffix(".part")
         create_private(partial)

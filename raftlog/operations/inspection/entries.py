@@ -42,8 +42,9 @@ from raftlog.apply.transactions.write_set import (
     actor_of,
     decode_write_set,
 )
+from raftlog.commands.failures import decrypt_failure
 from raftlog.commands.values import codec, named
-from raftlog.commands.values.encryption import ENCRYPTED, is_encrypted
+from raftlog.commands.values.encryption import ENCRYPTED, KeyMissing, decrypt
 from raftlog.exceptions.consensus import InvalidEntry
 from raftlog.raft.consensus import entries as kinds
 from raftlog.raft.consensus.configuration import Configuration, decode_configuration
@@ -216,6 +217,8 @@ def _calls(
             "will_retry": call.status != APPLIED and bool(read_failure(call.result).retry_at),
             "repeat": call.is_repeat,
         }
+        if call.is_sensitive:
+            item["sensitive"] = True
         item |= _actor(actor_of(call), visible)
         item |= {"session": header.session.hex(), "sequence": header.sequence}
         item["worker"] = {"session": entry["session"], "sequence": entry["sequence"], "term": group.term}
@@ -234,8 +237,8 @@ def _arguments(call: CallRecord, visible: Visibility) -> dict[str, Any]:
     if not (visible.arguments and call.body):
         return {"arguments": None}
     try:
-        body = codec.decode_command(call.body)
-    except msgspec.DecodeError:  # the worker has refused the call too
+        body = codec.decode_command(decrypt(call.body))
+    except KeyMissing, msgspec.DecodeError:
         return {"arguments": None}
     key = {"idempotency_scope": body.keyed.scope, "idempotency_key": body.keyed.key} if body.keyed else {}
     return {"arguments": named.plain(body.arguments)} | key
@@ -244,13 +247,15 @@ def _arguments(call: CallRecord, visible: Visibility) -> dict[str, Any]:
 def _outcome(call: CallRecord, visible: Visibility) -> dict[str, Any]:
     if call.status != APPLIED:
         failure = read_failure(call.result)
-        message, traceback = (failure.text, failure.traceback) if visible.arguments else (None, None)
+        texts = decrypt_failure(call.result) if visible.arguments else None
+        message, traceback = (texts.text, texts.traceback) if texts else (None, None)
         exception = {"exception": failure.name, "message": message, "traceback": traceback}
         # Only an exception that a caller gets because of `raises=` is stored with its state.
         return {"outcome": FAILED, "expected": bool(failure.state)} | exception
-    value = None
-    if visible.arguments:
-        value = ENCRYPTED if is_encrypted(call.result) else codec.decode(call.result)
+    try:
+        value = codec.decode(decrypt(call.result)) if visible.arguments else None
+    except KeyMissing:
+        value = ENCRYPTED
     outcome = ROLLED_BACK if call.is_rolled_back else SUCCEEDED
     return {"outcome": outcome, "result": named.plain(value.value if isinstance(value, codec.TypedResult) else value)}
 

@@ -29,10 +29,10 @@ from raftlog.commands.failures import decode_failure
 from raftlog.commands.registry import registry
 from raftlog.commands.results import decode_result
 from raftlog.commands.values import codec, named
-from raftlog.commands.values.encryption import ENCRYPTED, KeyMissing, decrypt
+from raftlog.commands.values.encryption import KeyMissing, decrypt
 from raftlog.commands.values.secret_values import has_placeholder
 from raftlog.conf import current_settings
-from raftlog.exceptions import HistoryUnavailable
+from raftlog.exceptions import HistoryUnavailable, PermanentError
 from raftlog.raft.server.ports import APPLIED
 from raftlog.utils import staleness
 
@@ -64,8 +64,7 @@ class RecordedCall:
             A secret is the string `"<not stored>"`, and a dataclass with one is a dict too.
         outcome: `"succeeded"`, `"failed"` if the call raised an exception, or `"rolled_back"` if it returned after
             `set_rollback(True)` or a database error that it caught. Only a call that succeeded has changed anything.
-        result: What the function returned, or None if the call failed. It is the string `"<encrypted>"` if it was
-            stored under a secret that this process lacks.
+        result: What the function returned, or None if the call failed.
         error: The exception that `propose()` raised for a failed call, or None.
         scheduled: Whether the command ran as a scheduled call.
         retry_at: The time of the next attempt, if this attempt at a scheduled call has failed and the call was
@@ -141,7 +140,8 @@ def history(
         HistoryUnavailable: The entries from `since` on are no longer all kept, or `since` belongs to another history,
             such as the part that a restore has undone. Iterating raises this error too, if entries are missing
             further on.
-        PermanentError: The log or the archive cannot be read, for example because it is damaged.
+        PermanentError: The log or the archive cannot be read, for example because it is damaged. Iterating raises
+            this error for a call whose secret has been rotated and is not in `RETIRED_SECRET_KEYS`.
         ReadNotConfirmed: This host cannot confirm that its database is up to date.
         InsideTransaction: Called inside `atomic()`. You may open transactions while you iterate.
         TypeError: `since` has another type, or `commands` is a string.
@@ -210,6 +210,11 @@ def _time_of(log_time: int) -> datetime.datetime:
 
 def _recorded(position: Position, log_time: int, call: CallRecord) -> RecordedCall:
     has_returned = call.status == APPLIED
+    try:
+        body = decrypt(call.body)
+        outcome = decrypt(call.result if has_returned else read_failure(call.result).encrypted_texts)
+    except KeyMissing as error:
+        raise PermanentError(f"the call of {call.name!r} at position {position} {error}") from None
     retry_at = 0 if has_returned else read_failure(call.result).retry_at
     return RecordedCall(
         index=position[0],
@@ -217,9 +222,9 @@ def _recorded(position: Position, log_time: int, call: CallRecord) -> RecordedCa
         time=datetime_of(log_time),
         command=call.name,
         actor=actor_of(call),
-        arguments=_arguments(call),
+        arguments=_arguments(call, body),
         outcome=_outcome(call),
-        result=_result(call.result) if has_returned else None,
+        result=_result(outcome) if has_returned else None,
         error=None if has_returned else decode_failure(call.result),
         scheduled=call.is_scheduled,
         retry_at=datetime_of(retry_at) if retry_at else None,
@@ -232,9 +237,9 @@ def _outcome(call: CallRecord) -> Literal["succeeded", "failed", "rolled_back"]:
     return "rolled_back" if call.is_rolled_back else "succeeded"
 
 
-def _arguments(call: CallRecord) -> dict[str, Any]:
+def _arguments(call: CallRecord, body: bytes) -> dict[str, Any]:
     try:
-        arguments = codec.decode_command(call.body).arguments
+        arguments = codec.decode_command(body).arguments
     except msgspec.DecodeError:
         if call.status == APPLIED:
             raise
@@ -248,9 +253,6 @@ def _arguments(call: CallRecord) -> dict[str, Any]:
 
 def _result(encoded: bytes) -> Any:
     try:
-        encoded = decrypt(encoded)
         return decode_result(encoded)
-    except KeyMissing:
-        return ENCRYPTED
     except TypeError:  # the command or its annotation has changed since
         return named.plain(codec.decode(encoded).value)

@@ -1,10 +1,13 @@
 """Reads a log without the values that have the name of a secret, for the admin and `raft log` (rule: secrets)."""
 
+from collections.abc import Collection
 from typing import Any
 
 from raftlog.apply.batch import Entry
 from raftlog.apply.metadata.rejections import Rejections
-from raftlog.commands.values.secret_values import has_placeholder
+from raftlog.commands.registry import registry
+from raftlog.commands.values.encryption import ENCRYPTED
+from raftlog.commands.values.secret_values import HIDDEN_NAME, has_placeholder, is_text, scalars_in
 from raftlog.operations.inspection.read_log import Reader
 from raftlog.operations.inspection.secrets import (
     failure_without_secrets,
@@ -12,37 +15,52 @@ from raftlog.operations.inspection.secrets import (
     without_secret_literals,
     without_secrets,
 )
+from raftlog.utils.redaction import OMITTED
 
 
 class RedactingReader(Reader):
     """Hides secrets before a search sees the entry, because a match would confirm a guess."""
 
+    shows_outcome_texts = True
+
     def describe(self, entry: Entry, known: Rejections | None) -> list[dict[str, Any]]:
         items = super().describe(entry, known)
         for item in items:
             if "command" in item:
-                redact_call(item)
+                redact_call(item, shows_texts=self.shows_outcome_texts)
             for change in item.get("changes", ()):
                 _redact_change(change)
         return items
 
 
-def redact_call(call: dict[str, Any]) -> None:
-    command, arguments = call["command"], call["arguments"]
-    # The outcome may quote a secret argument. It is readable if it was stored before the cluster could encrypt it.
-    has_secrets = has_placeholder(arguments)
-    if has_secrets and call.get("message") is not None:
-        call["message"] = call["traceback"] = ""
-    elif call.get("message") is not None:
-        call["message"], call["traceback"] = failure_without_secrets(
-            command, arguments or {}, call["exception"], call["message"], call["traceback"]
-        )
+def redact_call(call: dict[str, Any], *, shows_texts: bool = True) -> None:
+    """Hide the secrets of a described call. Without `shows_texts`, its outcome keeps only its class and numbers."""
+    name, arguments = call["command"], call["arguments"]
+    command = registry.get(name)
+    is_marked = call.get("sensitive") or (command is not None and command.arguments.sensitive)
     if arguments:
-        call["arguments"] = without_secrets(command, arguments)
-    if has_secrets and call.get("result") is not None:
-        call["result"] = hide(call["result"])
+        call["arguments"] = without_secrets(name, arguments)
+    # The outcome and the idempotency key may repeat a secret argument, also one that cannot be read here.
+    has_secret_argument = arguments is None or has_placeholder(arguments) or _has_changed(arguments, call["arguments"])
+    if is_marked or has_secret_argument or HIDDEN_NAME.search(name):
+        call |= {part: hide(call[part]) for part in ("idempotency_key", "idempotency_scope") if call.get(part)}
+        shows_texts = False
+    if call.get("message") is not None:
+        texts = failure_without_secrets(call["exception"], call["message"], call["traceback"]) if shows_texts else None
+        call["message"], call["traceback"] = texts or ("", "")
     elif call.get("result") is not None:
-        call |= without_secrets(command, {"result": call["result"]})
+        result = hide(call["result"]) if is_marked else without_secrets(name, {"result": call["result"]})["result"]
+        call["result"] = result if shows_texts else _without_texts(result)
+
+
+def _has_changed(arguments: dict[str, Any], shown: dict[str, Any]) -> bool:
+    return any(shown[name] is not value for name, value in arguments.items())
+
+
+def _without_texts(result: Any) -> Any:
+    """Return the numbers of a result, with a mark for each text. A dict becomes a list, because keys are texts too."""
+    parts = [OMITTED if is_text(part) and part != ENCRYPTED else part for part in scalars_in(result)]
+    return parts if isinstance(result, Collection) and not isinstance(result, str | bytes) else parts[0]
 
 
 def _redact_change(change: dict[str, Any]) -> None:

@@ -5,9 +5,8 @@ or sessions must still not be able to log in as them. It goes by the name of the
 field, and so cannot be complete. The functions are thread-safe.
 """
 
-import json
 import re
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Mapping
 from functools import cache
 from hashlib import blake2b
 from typing import Any, Final
@@ -16,16 +15,14 @@ from django.apps import apps
 
 from raftlog.commands.registry import registry
 from raftlog.commands.values.encryption import ENCRYPTED
-from raftlog.commands.values.secret_values import MIN_QUOTED, NOT_STORED, is_secret_name
+from raftlog.commands.values.secret_values import HIDDEN_LABEL, HIDDEN_NAME, NOT_STORED, Replacer, scalars_in
 from raftlog.conf import current_settings
-from raftlog.utils.redaction import OMITTED, error_without_values
+from raftlog.utils.redaction import OMITTED, error_without_values, without_credentials
 
-# The cache may hold sessions.
-SECRET: Final = re.compile(r"session|passw|passphrase|secret|token|credential|cookie|cache|api_?key|private_?key", re.I)
 # These columns hold values whose names cannot be checked: encoded calls and results, or the key and name of any object.
 _OPAQUE_COLUMNS: Final = {
     "raftlog_scheduledcall": ("body", "failure"),
-    "raftlog_idempotencykey": ("result", "digest"),
+    "raftlog_idempotencykey": ("scope", "key", "result", "digest"),
     "django_admin_log": ("object_id", "object_repr"),
 }
 # The parts of PostgreSQL's message that quote a row or a statement. They also survive in `raise Invalid(str(error))`.
@@ -33,15 +30,15 @@ _DETAIL: Final = re.compile(r"(DETAIL|CONTEXT|QUERY):  |LINE \d+: ")
 _DATABASE_MODULES: Final = ("django.db.utils.", "psycopg.", "psycopg2.", "sqlite3.")
 _POSITION: Final = re.compile(r"(column|key) \d+")  # the name of a value whose column is not known
 _PLACEHOLDER: Final = re.compile(r"hidden [0-9a-f]{8}")
-_JSON_KEY: Final = re.compile(r'"([^"]*)"\s*:')
 _LITERAL: Final = re.compile(r"'(?:[^']|'')*'")
 
 
 def hide(value: Any) -> Any:
     """Return a placeholder for a secret. Equal secrets get the same one on all nodes, so differences still show."""
-    if value is None or (isinstance(value, str) and value in (NOT_STORED, ENCRYPTED)):
+    if value is None or is_hidden(value) or (isinstance(value, str) and value in (NOT_STORED, ENCRYPTED)):
         return value
-    digest = blake2b(repr(value).encode(), key=current_settings().secret_keys[0][:64], digest_size=4)
+    text = ",".join(map(repr, scalars_in(value)))
+    digest = blake2b(text.encode(), key=current_settings().secret_keys[0][:64], digest_size=4)
     return f"hidden {digest.hexdigest()}"
 
 
@@ -56,58 +53,49 @@ def without_secrets(table: str, values: Mapping[str, Any], former: Collection[st
     `former` has the columns that may have been renamed since, possibly to the name of a secret.
     """
     return {
-        name: hide(value) if _is_secret(table, name, is_former=name in former) else _without_secret_fields(value)
+        name: hide(value) if _is_secret(table, name, is_former=name in former) else _HIDER.replace(value)
         for name, value in values.items()
     }
 
 
-def _without_secret_fields(value: Any) -> Any:
-    """Redact the dicts inside a value, as which dataclasses are displayed too."""
-    if isinstance(value, str) and value.lstrip().startswith(("{", "[")):
-        value = _without_secret_json(value)
-    if isinstance(value, str):
-        return _without_detail(value)
-    if isinstance(value, dict):
-        return {
-            key: hide(item) if SECRET.search(str(key)) else _without_secret_fields(item) for key, item in value.items()
-        }
-    return type(value)(map(_without_secret_fields, value)) if type(value) in (list, tuple) else value
+class _Hider(Replacer):
+    def under_key(self, key: Any, value: Any) -> Any:
+        return hide(value) if isinstance(key, str | bytes) and HIDDEN_NAME.search(str(key)) else value
+
+    in_pair = under_key
+
+    def text(self, text: str | bytes) -> Any:
+        if isinstance(text, bytes):  # which is displayed as hex digits
+            return text if _public_text(as_str := text.decode("latin-1")) == as_str else hide(text)
+        return text if (public := _public_text(text)) == text else public
 
 
-def _without_secret_json(text: str) -> Any:
-    """The value of a JSONField is stored as text."""
-    if not any(SECRET.search(key) for key in _JSON_KEY.findall(text)):
-        return text
-    try:
-        return json.dumps(_without_secret_fields(json.loads(text)), ensure_ascii=False)
-    except ValueError, RecursionError:
-        return hide(text)
+_HIDER: Final = _Hider()
+
+
+def _public_text(text: str) -> str:
+    """Hide the credentials of URLs, and all that follows the name of a secret or a database error's detail."""
+    text = without_credentials(text, hide)
+    for pattern in (_DETAIL, HIDDEN_LABEL):
+        if (found := pattern.search(text)) and (rest := text[found.end() :]):
+            text = text[: found.end()] + hide(rest)
+    return text
 
 
 def without_secret_literals(sql: str) -> str:
     """Redact the string literals of a statement that mentions a secret name."""
-    has_secrets = SECRET.search(sql) or any(table in sql for table in _OPAQUE_COLUMNS)
+    has_secrets = HIDDEN_NAME.search(sql) or any(table in sql for table in _OPAQUE_COLUMNS)
     return _LITERAL.sub("'hidden'", sql) if has_secrets else sql
 
 
-def failure_without_secrets(
-    command: str, arguments: Mapping[str, Any], exception: str, message: str, traceback: str
-) -> tuple[str, str]:
-    """Return the message and traceback of a call without what the database has quoted, and without secret arguments."""
-    public = database_message(exception, message) if exception.startswith(_DATABASE_MODULES) else message
-    public = _without_detail(public)
+def failure_without_secrets(exception: str, message: str, traceback: str) -> tuple[str, str]:
+    """Return the message and traceback of a call without what the database has quoted, and without named secrets."""
+    public = _public_text(database_message(exception, message) if exception.startswith(_DATABASE_MODULES) else message)
+    frames, found, rest = traceback.partition(f": {message}")
     if public != message:
         # Only the end of a long traceback is stored. If the start of the message is lost, all of it is the message.
-        frames, found, _rest = traceback.partition(message)
-        traceback = f"{frames}{public}\n" if found else ""
-    else:
-        traceback = _without_detail(traceback)  # of a note, or of a member of an exception group
-    secrets = set(_strings_in(arguments)) - set(_strings_in(without_secrets(command, arguments)))
-    for secret in sorted(secrets, key=len, reverse=True):
-        if len(secret) >= MIN_QUOTED:
-            for quoted in (secret, repr(secret)[1:-1]):
-                public, traceback = public.replace(quoted, hide(secret)), traceback.replace(quoted, hide(secret))
-    return public, traceback
+        return public, f"{frames}: {public}\n" if found else ""
+    return public, frames + found + _public_text(rest) if found else _public_text(traceback)  # the rest has the notes
 
 
 def database_message(exception: str, message: str) -> str:
@@ -115,19 +103,6 @@ def database_message(exception: str, message: str) -> str:
     line = error_without_values(message)
     before, quote, _value = line.partition('"')
     return before + OMITTED if quote and exception.endswith("DataError") else line
-
-
-def _without_detail(text: str) -> str:
-    found = _DETAIL.search(text)
-    return text[: found.end()] + hide(text[found.end() :]) if found else text
-
-
-def _strings_in(value: Any) -> Iterator[str]:
-    if isinstance(value, str):
-        yield value
-    elif isinstance(value, Mapping | list | tuple | set | frozenset):
-        for item in value.values() if isinstance(value, Mapping) else value:
-            yield from _strings_in(item)
 
 
 @cache
@@ -146,4 +121,4 @@ def has_secret_name(table: str, name: str) -> bool:
     without_schema = table.rpartition(".")[2]
     command = registry.get(table)
     listed = command.arguments.sensitive if command else _OPAQUE_COLUMNS.get(without_schema, ())
-    return bool(SECRET.search(f"{table}.{name}")) or is_secret_name(name) or name in listed
+    return bool(HIDDEN_NAME.search(f"{table}.{name}")) or name in listed

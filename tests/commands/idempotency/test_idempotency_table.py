@@ -131,7 +131,7 @@ def test_a_key_is_removed_only_after_the_lifetime_with_which_it_was_recorded(lea
     def keys_after(seconds, key):
         leader.log_time += seconds * 1_000_000
         take(key=key)
-        return "".join(sorted(IdempotencyKey.objects.values_list("key", flat=True)))
+        return "".join(key for key in "abcde" if IdempotencyKey.objects.filter(pk=idempotency_table.row_id("", key)))
 
     monkeypatch.setattr(idempotency_table, "FORGET_EVERY", 1)
     commands.add_item.propose(name="nail", stock=100)

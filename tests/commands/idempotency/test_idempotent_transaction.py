@@ -48,7 +48,8 @@ class Hosts:
         return sorted(things(self.here).values_list("name", flat=True))
 
     def keys(self):
-        return sorted(IdempotencyKey.objects.using(self.here.name).values_list("key", flat=True))
+        known = {idempotency_table.row_id("", key): key for key in "kl"}
+        return [known.get(pk, pk) for pk in IdempotencyKey.objects.using(self.here.name).values_list("pk", flat=True)]
 
 
 @pytest.fixture(params=["sqlite", LONG_POSTGRESQL])

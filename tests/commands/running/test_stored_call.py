@@ -1,7 +1,8 @@
-"""A proposed call's secret arguments reach its function, and nothing that is stored (rule: secret arguments)."""
+"""A proposed call's secret arguments reach its function, and nothing that is stored (rule: encrypted calls)."""
 
 import functools
 import json
+import sys
 import uuid
 from dataclasses import dataclass
 
@@ -10,11 +11,14 @@ from django.core.exceptions import ValidationError
 from django.views.decorators.debug import sensitive_variables
 
 import raftlog
-from raftlog.commands.failures import describe, encode_failure
+from raftlog.apply import features
+from raftlog.apply.transactions.write_set import CallRecord, decode_outline
+from raftlog.commands.failures import encode_failure
 from raftlog.commands.idempotency import idempotency_table
 from raftlog.commands.idempotency.idempotency_key import IdempotencyName
-from raftlog.commands.running.stored_call import without_secrets
+from raftlog.commands.running.stored_call import record_to_store
 from raftlog.commands.values import codec
+from raftlog.commands.values.encryption import decrypt
 from raftlog.exceptions import CommandFailed, IdempotencyKeyReused
 from raftlog.models import IdempotencyKey
 from raftlog.operations.inspection.secrets import has_secret_name
@@ -58,44 +62,101 @@ def is_in_log(leader, value):
     return any(value in entry for entry in leader.worker.entries)
 
 
-def stored_arguments(command, arguments):
-    call = Call(bytes(HEADER_BYTES) + codec.encode_command("any", arguments))
-    body, _ = without_secrets(command, call, APPLIED, codec.encode(None))
-    return codec.decode_command(body).arguments
+def stored_arguments(command, arguments, version=features.SUPPORTED, status=APPLIED):
+    result = codec.encode(None) if status == APPLIED else FAILURE
+    record = CallRecord(bytes(HEADER_BYTES), "any", codec.encode_command("any", arguments), status, result)
+    return codec.decode_command(decrypt(record_to_store(record, command, version).body)).arguments
+
+
+def stored_in_plain_text(command, arguments):
+    return stored_arguments(command, arguments, features.ENCRYPTED_ARGUMENTS - 1)
+
+
+def taking(declare, name):
+    scope = {}
+    exec(f"def function({name}): pass", {"__name__": __name__}, scope)
+    return declare(scope["function"])
 
 
 def test_the_function_gets_the_secret_and_the_log_does_not(leader, declare):
     assert declare(sign_up).propose("ada", SECRET) == len(SECRET)
-    assert is_in_log(leader, b"ada")
-    assert not is_in_log(leader, SECRET.encode())
+    [call] = decode_outline(leader.worker.entries[-1]).group.calls
+    assert codec.decode_command(decrypt(call.body)).arguments == {"name": "ada", "password": HIDDEN}
 
 
-@pytest.mark.parametrize(
-    "name",
-    [
-        "new_password2",
-        "passwd",
-        "Passphrase",
-        "client_secret",
-        "apiKey",
-        "private-key",
-        "access_token",
-        "Cookie",
-        "session_key",
-        "credentials",
-    ],
-)
-def test_a_name_is_recognized_at_any_depth(declare, name):
-    given = {"name": [{name: SECRET, "other": 1}], "password": None}
-    assert stored_arguments(declare(sign_up), given) == {"name": [{name: HIDDEN, "other": 1}], "password": None}
+SECRET_NAMES = [
+    "new_password2",
+    "passwd",
+    "Passphrase2",
+    "client_secret",
+    "apiKey",
+    "access_token",
+    "Cookie",
+    "session_key",
+    "credentials",
+]
+
+
+@pytest.mark.parametrize("name", SECRET_NAMES)
+def test_an_argument_with_a_secret_name_is_dropped_only_if_it_is_a_text(declare, name):
+    command = taking(declare, name)
+    for text in (SECRET, SECRET.encode()):
+        assert stored_arguments(command, {name: text}) == {name: HIDDEN}
+    for other in (4711, uuid.uuid4(), None, True, "", ["a"], {"id": "a"}):
+        assert stored_arguments(command, {name: other}) == {name: other}
+
+
+@pytest.mark.parametrize("name", ["authorization", "sessionid", "fencing_token", "secretary", "passenger", "key"])
+def test_a_name_that_only_hides_a_value_on_display_drops_nothing(declare, name):
+    for stored in (stored_arguments, stored_in_plain_text):
+        assert stored(taking(declare, name), {name: SECRET}) == {name: SECRET}
+        assert stored(declare(sign_up), {"name": [{name: SECRET}, ("password", SECRET)]}) == {
+            "name": [{name: SECRET}, ("password", SECRET)]
+        }
+
+
+@pytest.mark.parametrize("key", ["password", "old_Password", "passphrase"])
+@pytest.mark.parametrize("value", [SECRET, [SECRET]], ids=["text", "list"])
+def test_a_password_is_dropped_at_any_depth(declare, key, value):
+    given = {"name": [{key: value, "other": 1}], "password": None}
+    assert stored_arguments(declare(sign_up), given) == {"name": [{key: HIDDEN, "other": 1}], "password": None}
+
+
+def test_other_keys_keep_their_values(declare):
+    given = {"name": {"The Secret Garden": 3, "token": SECRET, "password_hint": "horse", "password": 8}}
+    assert stored_arguments(declare(sign_up), given) == given
+
+
+@pytest.mark.parametrize("name", [*SECRET_NAMES, "private-key"])
+def test_in_plain_text_every_secret_name_counts_at_any_depth(declare, name):
+    given = {"name": [{name: SECRET, "other": 1}], "password": 1234}
+    assert stored_in_plain_text(declare(sign_up), given) == {"name": [{name: HIDDEN, "other": 1}], "password": HIDDEN}
 
 
 @pytest.mark.parametrize("as_given", [str, str.encode], ids=["text", "bytes"])
-def test_a_name_is_recognized_inside_json(declare, as_given):
-    def body(token):
-        return {"name": as_given(json.dumps({"event": "login", "users": [{"access_token": token}]}))}
+@pytest.mark.parametrize(("stored", "key"), [(stored_arguments, "password"), (stored_in_plain_text, "access_token")])
+def test_a_name_is_recognized_inside_json(declare, as_given, stored, key):
+    def body(secret):
+        return {"name": as_given(json.dumps({"event": "\ud800", "users": [json.dumps({key: secret})]}))}
 
-    assert stored_arguments(declare(sign_up), body(SECRET)) == body(HIDDEN)
+    assert stored(declare(sign_up), body(SECRET)) == body(HIDDEN)
+
+
+@pytest.mark.parametrize("depth", [1_500, 400_000])
+def test_a_password_is_dropped_from_json_of_any_depth(declare, depth):
+    text = "[" * depth + json.dumps({"password": SECRET}) + "]" * depth
+    assert stored_arguments(declare(sign_up), {"name": text})["name"] in (text.replace(SECRET, HIDDEN), HIDDEN)
+
+
+def test_a_call_is_recorded_if_its_arguments_cannot_be_encoded_again(declare):
+    nested = functools.reduce(lambda inner, _: [inner], range(300), [])
+    record = CallRecord(b"", "any", codec.encode_command("any", {"name": nested, "password": SECRET}), APPLIED, b"")
+
+    def from_deeper_stack(depth):
+        return from_deeper_stack(depth - 1) if depth else record_to_store(record, declare(sign_up), features.SUPPORTED)
+
+    stored = from_deeper_stack(sys.getrecursionlimit() - 400)
+    assert codec.decode_command(decrypt(stored.body)).arguments == {"name": HIDDEN, "password": HIDDEN}
 
 
 @pytest.mark.parametrize("text", ['{"token":17}', '{ "note":"my password" }', "[password", b"{token\xff"], ids=repr)
@@ -103,23 +164,18 @@ def test_a_text_without_a_secret_in_json_is_stored_as_it_is(declare, text):
     assert stored_arguments(declare(sign_up), {"name": text}) == {"name": text}
 
 
-@pytest.mark.parametrize("name", ["session_id", "fencing_token", "tokenizer", "secretary", "passenger", "key"])
-def test_other_names_are_stored(declare, name):
-    assert stored_arguments(declare(sign_up), {"name": {name: SECRET}}) == {"name": {name: SECRET}}
-
-
 @pytest.mark.parametrize(
     "value",
     [SECRET.encode(), uuid.uuid4(), [SECRET], {"id": 3, "value": SECRET}],
     ids=lambda value: type(value).__name__,
 )
-def test_a_token_is_recognized_in_any_form(declare, value):
-    assert stored_arguments(declare(sign_up), {"name": {"tokens": value}}) == {"name": {"tokens": HIDDEN}}
+def test_in_plain_text_a_token_is_recognized_in_any_form(declare, value):
+    assert stored_in_plain_text(declare(sign_up), {"name": {"tokens": value}}) == {"name": {"tokens": HIDDEN}}
 
 
 @pytest.mark.parametrize("value", [17, {"input": 5, "output": 7}, "", []], ids=repr)
 def test_a_token_without_a_text_is_stored(declare, value):
-    assert stored_arguments(declare(sign_up), {"name": {"token": value}}) == {"name": {"token": value}}
+    assert stored_in_plain_text(declare(sign_up), {"name": {"token": value}}) == {"name": {"token": value}}
 
 
 def test_marked_variables_count_before_the_first_call(declare):
@@ -131,9 +187,7 @@ def test_marked_variables_count_before_the_first_call(declare):
 
 def test_an_argument_that_only_the_callers_release_knows_is_not_stored(leader, declare):
     assert stored_arguments(None, {"pin": 1234}) == {"pin": HIDDEN}
-    call = Call(bytes(HEADER_BYTES) + codec.encode_command("any", {"pin": 1234}))
-    body, _ = without_secrets(declare(sign_up), call, FAILED, FAILURE)
-    assert codec.decode_command(body).arguments == {"pin": HIDDEN}
+    assert stored_arguments(declare(sign_up), {"pin": 1234}, status=FAILED) == {"pin": HIDDEN}
 
 
 @pytest.mark.parametrize(
@@ -154,19 +208,6 @@ def test_a_failure_that_quotes_the_secret_reaches_only_its_caller(leader, declar
     assert not is_in_log(leader, SECRET.encode())
 
 
-def scheduled_failure(command, error, **arguments):
-    """Return what is stored of a scheduled call's failure, which is not encrypted, because an operator reads it."""
-    call = Call(bytes(HEADER_BYTES) + codec.encode_command("any", arguments))
-    assert call.is_scheduled
-    return without_secrets(command, call, FAILED, describe(command, error, is_scheduled=True)[0])[1]
-
-
-@pytest.mark.parametrize("secret", ["password", "common"])
-def test_a_secret_that_is_a_word_leaves_a_message_as_it_is(declare, secret):
-    stored = scheduled_failure(declare(sign_up), ValueError("This password is too common."), password=secret)
-    assert b"This password is too common" in stored
-
-
 @pytest.mark.parametrize(
     ("secret", "make"),
     [
@@ -183,8 +224,6 @@ def test_a_failure_does_not_quote_the_secret_in_another_form(leader, declare, se
     def refuse(private_key: str) -> None:
         raise make(private_key)
 
-    stored = scheduled_failure(declare(sign_up), make(secret), password=secret)
-    assert not any(part in stored for part in (b"swordfish", b"horse", b"staple"))
     with pytest.raises((CommandFailed, KeyError, ValidationError)):
         declare(refuse, raises=[KeyError, ValidationError]).propose(secret)
     assert not any(is_in_log(leader, part) for part in (b"swordfish", b"horse", b"staple"))

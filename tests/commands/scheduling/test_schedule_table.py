@@ -10,8 +10,8 @@ from django.db import DatabaseError, connection, connections, transaction
 from django.db.models.signals import pre_delete
 from django.utils import timezone, translation
 
-from raftlog.apply.failures import read_failure
 from raftlog.commands.context import EPOCH
+from raftlog.commands.failures import decrypt_failure
 from raftlog.commands.scheduling import schedule_table
 from raftlog.commands.scheduling.scheduled_states import ORDERING, count_states, in_state
 from raftlog.commands.values import codec
@@ -188,7 +188,7 @@ def test_a_call_that_fails_is_kept_and_the_others_run(leader, now, declare, capl
     assert names() == ["before", "after"]
     row = ScheduledCall.objects.get()
     assert row.failed_at == (0 if how == "unknown" else leader.log_time)
-    failure = read_failure(bytes(row.failure))
+    failure = decrypt_failure(bytes(row.failure))
     if how == "unknown":
         assert "has no command 'shop.removed'" in failure.text
     else:
@@ -205,7 +205,7 @@ def test_a_call_whose_entry_is_always_rejected_is_kept_and_the_others_run(leader
     add_item.using(run_after=now).schedule(name="after")
     travel(leader, 0)
     assert (names(), due(leader)) == (["after"], [])
-    assert "cannot be applied" in read_failure(bytes(ScheduledCall.objects.get().failure)).text
+    assert "cannot be applied" in decrypt_failure(bytes(ScheduledCall.objects.get().failure)).text
 
 
 def schedule_unknown(now):
@@ -223,7 +223,7 @@ def test_a_transient_failure_is_retried_with_growing_pauses_for_an_hour(leader, 
         travel(leader, pauses[-1])
     assert (pauses[0], sum(pauses), row.failed_attempts) == (1, 3600, 20)
     assert pauses == sorted(pauses)
-    assert not read_failure(bytes(row.failure)).retry_at
+    assert not decrypt_failure(bytes(row.failure)).retry_at
 
 
 def test_neither_an_outage_nor_a_second_copy_uses_up_the_retries(leader, now, declare):

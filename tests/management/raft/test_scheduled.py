@@ -70,12 +70,14 @@ def test_an_action_requires_existing_calls_and_a_confirmation(failed, action):
 
 
 @pytest.mark.parametrize("options", [[], ["--json"]])
-def test_secrets_are_hidden_unless_they_are_asked_for(failed, options):
+@pytest.mark.parametrize("argument", ["name", "password"])
+def test_secrets_are_hidden_unless_they_are_asked_for(failed, options, argument):
     error = IntegrityError("violated\nDETAIL:  Failing row contains (MARKER).")
-    body = codec.encode_command(take.name, {"password": "hunter2"})
+    body = codec.encode_command(take.name, {argument: "hunter2"})
     ScheduledCall.objects.filter(pk=failed).update(body=body, failure=failures.encode_failure(error))
     hidden, shown = (raft("scheduled", failed, *options, *more)[1] for more in ([], ["--show-secrets"]))
-    assert [word in hidden for word in ("violated", "MARKER", "hunter2")] == [True, False, False]
+    is_ordinary = argument == "name"
+    assert [word in hidden for word in ("violated", "MARKER", "hunter2")] == [is_ordinary, False, is_ordinary]
     assert [word in shown for word in ("violated", "MARKER", "hunter2")] == [True, True, True]
 
 

@@ -15,8 +15,10 @@ def reject_note(text: str) -> None:
     raise ValueError(text)
 
 
-@command
+@command(raises=[ValueError])
 def sign_up(name: str, password: str) -> dict:
+    if not name:
+        raise ValueError(f"{password} needs a name")
     return {"api_key": f"sk-{name}-{secrets.token_hex()}"}
 
 
