@@ -35,7 +35,7 @@ _LITERAL: Final = re.compile(r"'(?:[^']|'')*'")
 
 def hide(value: Any) -> Any:
     """Return a placeholder for a secret. Equal secrets get the same one on all nodes, so differences still show."""
-    if value is None or is_hidden(value) or (isinstance(value, str) and value in (NOT_STORED, ENCRYPTED)):
+    if value is None or is_hidden(value) or (isinstance(value, str) and value in ("", NOT_STORED, ENCRYPTED)):
         return value
     text = ",".join(map(repr, scalars_in(value)))
     digest = blake2b(text.encode(), key=current_settings().secret_keys[0][:64], digest_size=4)
