@@ -7,7 +7,8 @@ from typing import Any, Final
 OMITTED: Final = "…"
 # What follows these is a value: PostgreSQL's data exceptions, and text that Python's sqlite3 cannot decode.
 _BEFORE_VALUE: Final = re.compile(r"(\bDataError:|\bwith text(?= ')).*")
-_USER_INFO: Final = re.compile(r"(?<=://)(?:(?!://)\S)*(?=@)")
+# A password may have an unescaped slash. An "@" after a plain host name is in the path, as in "/logo@2x.png".
+_USER_INFO: Final = re.compile(r"(?<=://)(?![\w-]+(?:\.[\w-]+)+(?::\d+)?[/?#])(?:(?!://)\S)*(?=@)")
 _QUERY_STRING: Final = re.compile(r"(?<=\?)[\w.%-]+=[^\s'\"]*")
 
 

@@ -113,6 +113,19 @@ def test_an_ordinary_call_is_encrypted_too_and_shown_to_a_superuser(leader, decl
     assert (call["idempotency_scope"], call["idempotency_key"], call["actor"]["user"]) == ("the-scope", "the-key", "7")
 
 
+@pytest.mark.parametrize("url", ["https://example.com/@ada", "https://cdn.example.com:8443/logo@2x.png"])
+def test_an_at_sign_in_the_path_of_a_url_is_not_a_credential(leader, declare, url):
+    declare(greet).propose(url)
+    call = last_call_in_log(leader)
+    assert (call["arguments"], call["result"]) == ({"name": url}, greet(url))
+
+
+@pytest.mark.parametrize("user", [f"ada.l:12ab/{SECRET}", f"ada@example.com:{SECRET}", f"{SECRET}/1", f"a.{SECRET}"])
+def test_a_credential_in_a_url_is_hidden_even_if_it_is_not_escaped(leader, declare, user):
+    declare(greet).propose(f"https://{user}@example.com/@ada")
+    assert SECRET not in str(last_call_in_log(leader))
+
+
 def test_other_staff_see_the_numbers_and_the_class_of_an_outcome(leader, declare):
     declare(greet).propose("Lovelace")
     assert last_call_in_log(leader, shows_texts=False)["result"] == [17, "…"]
