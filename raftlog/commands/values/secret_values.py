@@ -19,9 +19,12 @@ SECRET_NAME: Final = re.compile(
 )
 # These two only hide a value on display. The cache may hold sessions.
 HIDDEN_NAME: Final = re.compile(rf"{SECRET_NAME.pattern}|passw|secret|token|authorization|session|cache", re.IGNORECASE)
-# A name in a text, up to where its value begins: `token=…`, `Authorization: …` or `('Set-Cookie', …)`.
+# A name in a text, up to where its value begins: `('Set-Cookie', …)`, `token=…` or `Authorization: …`.
+# Fewer names count before a bare colon, because prose such as "No such session: 3" has one too.
 HIDDEN_LABEL: Final = re.compile(
-    rf"""(?:{SECRET_NAME.pattern}|authorization|session[ _-]?id)[\w-]{{0,40}}(?:['"]? ?[:=]|['"],) ?""", re.IGNORECASE
+    rf"""(?:{HIDDEN_NAME.pattern})[\w-]{{0,40}}+(?:\\*+['"] *+[:=,]| *+=) ?"""
+    rf"|(?:{SECRET_NAME.pattern}|authorization|session[ _-]?id)[\w-]{{0,40}}+ ?: ?",
+    re.IGNORECASE,
 )
 _CONTAINERS: Final = (dict, list, tuple, set, frozenset)
 
