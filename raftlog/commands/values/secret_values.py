@@ -55,9 +55,13 @@ def has_placeholder(value: Any) -> bool:
 class Replacer:
     """Replaces parts of a decoded value at any depth, also inside JSON texts. A subclass says which."""
 
+    def whole(self, value: Any) -> Any:
+        """Return the replacement for any part, or the part itself to have it searched."""
+        return value
+
     def under_key(self, key: Any, value: Any) -> Any:
-        """Return the replacement for a dict's value, or the value itself to have it searched."""
-        raise NotImplementedError
+        """Like whole(), for a dict's value."""
+        return value
 
     def in_pair(self, key: Any, value: Any) -> Any:
         """Like under_key(), for the second item of a list or tuple of two."""
@@ -80,6 +84,8 @@ class Replacer:
         return replaced
 
     def _step(self, value: Any) -> _Step:
+        if (replaced := self.whole(value)) is not value:
+            return replaced
         if isinstance(value, dict):
             return (yield from self._dict(value))
         if isinstance(value, str | bytes):

@@ -122,6 +122,13 @@ def test_a_password_is_dropped_at_any_depth(declare, key, value):
     assert stored_arguments(declare(sign_up), given) == {"name": [{key: HIDDEN, "other": 1}], "password": None}
 
 
+def test_only_the_texts_under_a_passwords_key_are_dropped(declare):
+    def given(text):
+        return {"name": {"reset_password": {"user_id": 7, "notify": True, "new": text, "tries": [2, text]}}}
+
+    assert stored_arguments(declare(sign_up), given(SECRET)) == given(HIDDEN)
+
+
 def test_other_keys_keep_their_values(declare):
     given = {"name": {"The Secret Garden": 3, "token": SECRET, "password_hint": "horse", "password": 8}}
     assert stored_arguments(declare(sign_up), given) == given
