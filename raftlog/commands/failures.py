@@ -175,8 +175,8 @@ def decrypt_failure(result: bytes) -> Failure:
     try:
         text, frames = msgspec.msgpack.decode(decrypt(failure.encrypted_texts))
     except KeyMissing as error:
-        return Failure(failure.name, f"its message {error}")
-    return Failure(failure.name, text, frames, decrypt(failure.state))
+        return replace(failure, text=f"its message {error}", state=b"", encrypted_texts=b"")
+    return replace(failure, text=text, traceback=frames, state=decrypt(failure.state), encrypted_texts=b"")
 
 
 def decode_failure(result: bytes) -> Exception:

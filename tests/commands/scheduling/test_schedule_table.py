@@ -219,6 +219,7 @@ def test_a_transient_failure_is_retried_with_growing_pauses_for_an_hour(leader, 
     travel(leader, 0)
     pauses = []
     while not (row := ScheduledCall.objects.get()).failed_at and len(pauses) < 100:
+        assert decrypt_failure(bytes(row.failure)).retry_at == row.run_after
         pauses.append((row.run_after - leader.log_time) / 1e6)
         travel(leader, pauses[-1])
     assert (pauses[0], sum(pauses), row.failed_attempts) == (1, 3600, 20)
