@@ -14,6 +14,7 @@ from raftlog.commands.idempotency import idempotency_table
 from raftlog.commands.running import stored_call
 from raftlog.exceptions import CommandFailed, IdempotencyKeyReused, PermanentError
 from raftlog.models import IdempotencyKey, ScheduledCall
+from raftlog.node.divergence.lost_write_files import LostWrites
 from raftlog.operations.inspection import entries
 from raftlog.operations.inspection.redacting_reader import redact_call
 from raftlog.raft.consensus.entries import EntryBatch, Run
@@ -221,6 +222,16 @@ def test_the_failure_of_a_scheduled_call_is_encrypted_in_its_row(project_databas
     with pytest.raises(CommandFailed, match=SECRET):
         raft_inline.travel(1)
     assert SECRET.encode() not in bytes(ScheduledCall.objects.get().failure)
+
+
+def test_the_file_of_a_lost_write_has_no_text_of_the_call(leader, declare, tmp_path):
+    command = declare(greet)
+    command.using(idempotency_key="the-key", idempotency_scope="the-scope").propose("Lovelace")
+    settings = mock.Mock(data_dir=tmp_path, node_id="a", database="default")
+    LostWrites(settings, mock.Mock(read_entry=lambda index: leader.worker.entries[-1])).save([7], "it was rejected")
+    saved = (tmp_path / "lost-writes" / "7-7.json").read_text()
+    assert command.name in saved
+    assert not any(text in saved for text in ("Lovelace", "the-key", "the-scope"))
 
 
 def test_beside_older_hosts_only_the_outcome_is_encrypted(leader, older_hosts, declare):

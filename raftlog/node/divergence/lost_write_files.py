@@ -10,7 +10,6 @@ from typing import Any, Final
 from raftlog.conf import Settings
 from raftlog.operations.inspection.entries import ALL_VALUES, describe_entry, plain
 from raftlog.operations.inspection.read_log import columns_of
-from raftlog.operations.inspection.redacting_reader import redact_call
 from raftlog.raft.log.access import create_private
 from raftlog.raft.server.component import Component
 from raftlog.raft.server.problems import Problem, WarningCode
@@ -22,6 +21,8 @@ logger = logging.getLogger("raftlog.divergence")
 
 DIRECTORY: Final = "lost-writes"
 ADVICE: Final = "Fix the cause, repeat the writes that you still need, and remove the file"
+# The file is not encrypted, and so has only a call's name, actor and rows (rule: encrypted calls).
+_ENCRYPTED_PARTS: Final = ("arguments", "idempotency_key", "idempotency_scope", "result", "message", "traceback")
 
 
 class LostWrites(Component):
@@ -51,9 +52,7 @@ class LostWrites(Component):
                 for index, payload in payloads.items()
                 for item in (describe_entry(index, payload, columns, ALL_VALUES) if payload else [{"index": index}])
             ]
-        for entry in entries:
-            if "command" in entry:
-                redact_call(entry, shows_texts=False)  # the file is not encrypted
+        entries = [{name: part for name, part in entry.items() if name not in _ENCRYPTED_PARTS} for entry in entries]
         self._directory.mkdir(mode=0o700, exist_ok=True)
         partial = path.with_suffix(".part")
         create_private(partial)
