@@ -64,6 +64,10 @@ def in_urls() -> dict:
     return {f"https://ada:{SECRET}@example.com/": f"see https://example.com/file?signature={SECRET}"}
 
 
+def in_link() -> dict:
+    return {"token": SECRET, "link": f"https://example.com/invitation/{SECRET}/"}
+
+
 def in_header() -> str:
     return f"Authorization: Bearer {SECRET}"
 
@@ -83,7 +87,8 @@ def marks_all() -> str:
 
 
 @pytest.mark.parametrize(
-    "function", [in_dict, in_dataclass, in_json, in_pairs, in_urls, in_header, issue_token, marks_a_local, marks_all]
+    "function",
+    [in_dict, in_dataclass, in_json, in_pairs, in_urls, in_link, in_header, issue_token, marks_a_local, marks_all],
 )
 def test_the_caller_and_a_repeat_get_a_result_that_is_stored_nowhere(leader, declare, function):
     keyed = declare(function, name=f"test.{function.__name__}").using(idempotency_key="k")

@@ -50,11 +50,19 @@ def redact_call(call: dict[str, Any], *, shows_texts: bool = True) -> None:
         call["message"], call["traceback"] = texts or ("", "")
     elif call.get("result") is not None:
         result = hide(call["result"]) if is_marked else without_secrets(name, {"result": call["result"]})["result"]
-        call["result"] = result if shows_texts else _without_texts(result)
+        is_shown = shows_texts and not _repeats_secret(call["result"], result)
+        call["result"] = result if is_shown else _without_texts(result)
 
 
 def _has_changed(arguments: dict[str, Any], shown: dict[str, Any]) -> bool:
     return any(shown[name] is not value for name, value in arguments.items())
+
+
+def _repeats_secret(result: Any, shown: Any) -> bool:
+    """Return whether a text that is hidden under its name is also part of another text, such as a link."""
+    texts = {str(part) for part in scalars_in(shown) if is_text(part)}
+    hidden, joined = {str(part) for part in scalars_in(result) if is_text(part)} - texts, "\n".join(texts)
+    return any(secret in joined for secret in hidden)
 
 
 def _without_texts(result: Any) -> Any:
