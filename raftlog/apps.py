@@ -1,20 +1,27 @@
 """The app configuration. `ready()` must not start threads, because it runs in every management command."""
 
-from contextlib import AbstractContextManager
-from functools import cache
 from types import ModuleType
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final, Protocol
 
 from django.apps import AppConfig
 from django.db import connections
-from django.db.models.signals import post_migrate, pre_migrate
+from django.db.models.signals import pre_migrate
 
 from raftlog.client.loaded_release import note_loaded_release
 from raftlog.conf import query_caches
 from raftlog.conf.platforms import IS_WINDOWS, require_unix
+from raftlog.parts import ExtensionPoint
 
 if TYPE_CHECKING:
     from raftlog.raft.server.ports import Proposer
+
+
+class SetupModule(Protocol):
+    def install(self) -> None:
+        """Called once the apps are ready."""
+
+
+PART_SETUP: Final = ExtensionPoint[SetupModule]("setup")
 
 
 class RaftlogConfig(AppConfig):
@@ -28,10 +35,14 @@ class RaftlogConfig(AppConfig):
 
     def ready(self) -> None:
         from raftlog import conf
-        from raftlog.backends import former_models, migrate_keys
+        from raftlog.backends import migrate_keys
         from raftlog.backends.migration_records import record_with_migrations
         from raftlog.backends.offline import let_checks_read_locally
-        from raftlog.checks import command_middleware, commands, packages, routing  # noqa: F401  (registers them)
+        from raftlog.checks import (
+            command_middleware,  # noqa: F401  (registers them)
+            commands,  # noqa: F401  (registers them)
+            packages,  # noqa: F401  (registers them)
+        )
         from raftlog.client import in_flight, propose
         from raftlog.client.data_migrations import track_data_migrations
         from raftlog.commands import discovery
@@ -52,15 +63,9 @@ class RaftlogConfig(AppConfig):
             note_loaded_release()
         pre_migrate.connect(record_with_migrations, sender=self)
         pre_migrate.connect(track_data_migrations, sender=self)
-        pre_migrate.connect(former_models.begin, sender=self)
-        post_migrate.connect(former_models.end, sender=self)
         pre_migrate.connect(migrate_keys.begin, sender=self)
-        if conf.is_beside_default():
-            from raftlog.client.beside_default import setup
-
-            if not IS_WINDOWS:
-                _watch_old_tables()  # first, so that it surrounds the run of `migrate` for each database
-            setup.install()
+        for module in PART_SETUP.modules():
+            module.install()
 
 
 def _prepare_runserver() -> None:
@@ -69,21 +74,6 @@ def _prepare_runserver() -> None:
     reminders.before_serving()
     runserver.require_node()
     runserver.run_scheduled_calls()
-
-
-@cache
-def _watch_old_tables() -> None:
-    from raftlog.django_internals.management import wrap_checks, wrap_migrate
-    from raftlog.operations.moving import guard
-
-    wrap_checks(guard.suspended)
-    wrap_migrate(_around_migrate)
-
-
-def _around_migrate() -> AbstractContextManager[None]:
-    from raftlog.operations.moving.migrating import around_migrate
-
-    return around_migrate()
 
 
 def _local_proposer() -> Proposer:

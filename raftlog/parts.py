@@ -5,6 +5,8 @@ ExtensionPoint, which yields the module of that name from each part that the pro
 
 | Module | Protocol in | Supplies |
 | --- | --- | --- |
+| `setup` | apps.py | What the part installs when Django starts |
+| `guards` | client/routing.py | Rules for connections and commands beside another database |
 | `components` | operations/node_context.py | The node's components |
 | `checks` | checks/__init__.py | Messages of the system check |
 | `host_checks` | operations/host_checks.py | Results of `raft check-host` |
@@ -45,6 +47,7 @@ class Part(NamedTuple):
     settings: tuple[str, ...] = ()  # one of these keys of RAFTLOG is set
     django_setting: str = ""  # this setting of Django's is set
     is_app: bool = False  # it is in INSTALLED_APPS
+    needs_two_databases: bool = False  # DATABASES has more than one alias
     on_import: bool = False  # the project has imported it
     needs_package: bool = False  # it works only beside another package, so only the project may install it
 
@@ -53,6 +56,8 @@ class Part(NamedTuple):
             return True
         if (self.is_app and apps.is_installed(self.package)) or (self.on_import and self.package in sys.modules):
             return True
+        if self.needs_two_databases:
+            return len(connections.settings) > 1
         if self.django_setting:
             return bool(getattr(django_settings, self.django_setting))
         if settings is None:
@@ -70,6 +75,7 @@ PARTS: Final = (
         help_group="Data",
         settings=("BACKUP_STORAGE", "BACKUP_ENCRYPTION_KEYS"),
     ),
+    Part("raftlog.contrib.beside_default", help_group="Data", needs_two_databases=True),
     Part("raftlog.contrib.deploy", help_group="Everyday"),
     Part("raftlog.contrib.feed", on_import=True),
     Part("raftlog.contrib.locks", help_group="Locks", is_app=True),

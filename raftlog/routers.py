@@ -13,13 +13,13 @@ from django.apps import AppConfig, apps
 from django.db import DEFAULT_DB_ALIAS, NotSupportedError, models, router
 from django.db.migrations.state import StateApps
 
-from raftlog.backends import former_models
 from raftlog.client import data_migrations
-from raftlog.client.beside_default.relations import keys_between, may_cross
 from raftlog.conf import current_settings
 from raftlog.conf.locations import is_installed
+from raftlog.contrib.beside_default.migrating import former_models
+from raftlog.contrib.beside_default.moving.guard import refuse_unmoved
+from raftlog.contrib.beside_default.relations import keys_between, may_cross
 from raftlog.models import ReplicatedModel
-from raftlog.operations.moving.guard import refuse_unmoved
 
 __all__ = ["ReplicatedRouter"]
 

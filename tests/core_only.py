@@ -18,6 +18,8 @@ PACKAGES = (*(part.package for part in PARTS), "raftlog.backends.postgis")
 def is_optional(path: str) -> bool:
     """Whether a file is in a part, or is one of its tests. Tests of both engines share PostgreSQL's support modules."""
     directories = [package.removeprefix("raftlog.").replace(".", "/") + "/" for package in PACKAGES]
+    if path == "raftlog/routers.py":  # the public module of contrib/beside_default
+        return True
     top, _, rest = path.partition("/")
     if not rest.startswith(tuple(directories)):
         return False

@@ -1,9 +1,8 @@
 """The parts of DatabaseWrapper that both backends share (sqlite3/base.py, postgresql/base.py)."""
 
 import contextlib
-import weakref
 from collections.abc import Iterator
-from functools import cache, partial
+from functools import cache
 from typing import Any, override
 
 from django.core.exceptions import ImproperlyConfigured
@@ -16,6 +15,7 @@ from raftlog.backends.derived import combined
 from raftlog.backends.transaction import BaseTransaction, State
 from raftlog.client.actor import needs_user
 from raftlog.client.in_command import in_command
+from raftlog.client.routing import PART_GUARDS
 from raftlog.conf import current_settings
 from raftlog.conf.aliases import is_second_alias
 from raftlog.conf.declaration import MIB
@@ -23,9 +23,6 @@ from raftlog.conf.platforms import require_unix
 from raftlog.exceptions.database import NotReplicable, ReadNotConfirmed
 from raftlog.utils import forks, staleness
 from raftlog.utils.upstream import require
-
-# Only a project with a stock `default` database loads this package.
-lazy from raftlog.client.beside_default.writes import guard_unseen_write, guard_writes, refuse_unseen_write
 
 require(BaseDatabaseWrapper, "_prepare_cursor", "close_if_health_check_failed", "close_if_unusable_or_obsolete")
 
@@ -44,9 +41,9 @@ class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        self._is_beside_default = self.alias not in (DEFAULT_DB_ALIAS, NO_DB_ALIAS)
-        if self._is_beside_default:
-            self.execute_wrappers.append(guard_writes)
+        self._guards = [] if self.alias in (DEFAULT_DB_ALIAS, NO_DB_ALIAS) else list(PART_GUARDS.modules())
+        for guards in self._guards:
+            guards.guard_statements(self)
 
     @override
     def __init_subclass__(cls) -> None:
@@ -78,9 +75,8 @@ class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
                 f"The backend {self.settings_dict['ENGINE']} opens connections itself, so its writes would not be "
                 "replicated. Its get_connection_params() and get_new_connection() must call super()."
             )
-        if self._is_beside_default:
-            self.local_transaction.before_send = partial(refuse_unseen_write, weakref.proxy(self))
-            self.local_transaction.before_unseen_write = partial(guard_unseen_write, weakref.proxy(self))
+        for guards in self._guards:
+            guards.guard_transaction(self)
         self._begin_work()
 
     # Connecting must not wait for a leader. The receivers of connection_created are the project's, so they do.

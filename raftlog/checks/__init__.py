@@ -8,7 +8,6 @@ import importlib.util
 import shutil
 import sys
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import nullcontext
 from pathlib import Path
 from typing import Any, Final, Protocol
 
@@ -27,6 +26,7 @@ from raftlog import conf
 from raftlog.backends import ENGINES, RETRY_CONFLICTS, SERVICE_UNAVAILABLE
 from raftlog.backends.base import ReplicatedWrapper
 from raftlog.backends.creation import is_test_database
+from raftlog.client.routing import routing_only
 from raftlog.commands.registry import registry
 from raftlog.conf import Settings
 from raftlog.conf.aliases import is_second_alias, non_atomic_decorator
@@ -40,8 +40,6 @@ from raftlog.utils.staleness import local_reads
 # Every process registers the checks, but a web server runs none.
 lazy from raftlog.backends.sqlite3 import checks as sqlite_checks
 lazy from raftlog.checks import migrations as migration_checks
-lazy from raftlog.checks import relations as relation_checks
-lazy from raftlog.operations.moving import guard as move_guard
 lazy from raftlog.operations.recovery.local_state import IN_PROCESS_CACHES, local_media_root
 lazy from raftlog.snapshots import unreplicated
 
@@ -110,7 +108,7 @@ def check(
             if multi_node and len(settings.members) < 2 and not settings.is_temporary:
                 return []
             # A check asks the routers without a query. A project may call run_checks() by itself.
-            with local_reads(), move_guard.suspended() if conf.is_beside_default() else nullcontext():
+            with local_reads(), routing_only():
                 return [message for message in find(settings) if message.is_serious() or shows_warnings(shown_by)]
 
         run.__name__, run.__doc__ = find.__name__, find.__doc__
@@ -279,13 +277,6 @@ def check_options(settings: Settings) -> Iterator[CheckMessage]:
     connection = connections[settings.database]
     if connection.vendor == "sqlite":
         yield from (error(*found) for found in sqlite_checks.find_in_options(connection))
-
-
-@check()
-def check_references(settings: Settings) -> Iterator[CheckMessage]:
-    """E018: relations between the replicated alias and another one that need a constraint, a cascade or a join."""
-    if len(connections.settings) > 1:
-        yield from (error(*found) for found in relation_checks.find_crossing(settings.database))
 
 
 @check()

@@ -15,8 +15,7 @@ from typing import Any
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.backends.signals import connection_created
 
-from raftlog.client.beside_default.writes import borrowed_blocks
-from raftlog.django_internals.transactions import blocks_of_test_case, open_blocks
+from raftlog.django_internals.transactions import blocks_of_test_case, borrowed_blocks, open_blocks
 from raftlog.testing.query_cache import transaction_caches
 from raftlog.testing.uncommitted import UncommittedWrites
 

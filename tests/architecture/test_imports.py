@@ -73,8 +73,8 @@ INTERNAL_EXCEPTIONS = {
 LOCK_SCOPE = {
     "client.interruptible",
     "client.interruptible.current_work",
-    "client.beside_default.writes",
-    "client.beside_default.writes.defer_past_action",
+    "client.routing",
+    "client.routing.PART_GUARDS",
     "django_internals.transactions",
     "django_internals.transactions.blocks_of_test_case",
 }

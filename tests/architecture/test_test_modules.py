@@ -21,9 +21,13 @@ def test_no_module_imports_a_test_module():
 
 @pytest.mark.parametrize(
     "statement",
-    ["from tests.test_routers import anything", "from tests import test_routers", "import tests.test_routers"],
+    [
+        "from tests.test_tiers import anything",
+        "from tests import test_tiers",
+        "import tests.test_tiers",
+    ],
 )
 def test_a_planted_import_is_found(tmp_path, statement):
     path = tmp_path / "module.py"
     path.write_text(f"def function():\n    {statement}")
-    assert modules_with_tests(imported_names(path)) == ["tests.test_routers"]
+    assert modules_with_tests(imported_names(path)) == ["tests.test_tiers"]

@@ -19,7 +19,8 @@ from tests.waiting import wait_until
 
 pytestmark = pytest.mark.processes
 
-ALWAYS = {
+# Those of the core, and those that contrib/beside_default adds.
+CORE = {
     "django.core.management.base.BaseCommand.check",
     "django.core.management.base.BaseCommand.check_migrations",
     "django.db.migrations.loader.MigrationLoader.check_consistent_history",
@@ -152,7 +153,7 @@ def changed_by_django(tmp_path_factory):
 
 @pytest.mark.parametrize(
     ("page", "expected"),
-    [("README.md", ALWAYS), ("docs/tutorial-state.md", ALWAYS | BESIDE_DEFAULT)],
+    [("README.md", CORE), ("docs/tutorial-state.md", CORE | BESIDE_DEFAULT)],
     ids=["whole database", "beside default"],
 )
 def test_only_the_listed_attributes_are_replaced(page, expected, changed_by_django, tmp_path):
@@ -162,10 +163,10 @@ def test_only_the_listed_attributes_are_replaced(page, expected, changed_by_djan
 
 
 def test_django_itself_changes_none_of_the_listed_attributes(changed_by_django):
-    assert changed_by_django.isdisjoint(ALWAYS | BESIDE_DEFAULT)
+    assert changed_by_django.isdisjoint(CORE | BESIDE_DEFAULT)
 
 
 def test_the_reference_names_each_listed_attribute():
     page = (ROOT / "docs/reference/patches.md").read_text()
     named = {word for code in re.findall(r"`(.*?)`", page) for word in re.findall(r"\w+", code)}
-    assert sorted(name for name in ALWAYS | BESIDE_DEFAULT if name.rpartition(".")[2] not in named) == []
+    assert sorted(name for name in CORE | BESIDE_DEFAULT if name.rpartition(".")[2] not in named) == []

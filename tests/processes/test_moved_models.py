@@ -56,7 +56,8 @@ SHARED_DEFAULT = 'DATABASES["default"]["NAME"] = BASE_DIR.parent / "shared.sqlit
 KILL = """
 import os
 from django.core.management import call_command
-from raftlog.operations.moving import move, old_tables
+from raftlog.contrib.beside_default.moving import move
+from raftlog.contrib.beside_default.moving import old_tables
 module, name = {step}
 setattr(module, name, lambda *arguments: os.kill(os.getpid(), 9))
 call_command("raft", "move", "--noinput")

@@ -2,8 +2,8 @@
 
 import pytest
 
+from tests.contrib.beside_default.moving.project import stock_project
 from tests.marks import VENDORS
-from tests.operations.moving.project import stock_project
 from tests.processes.recipe_project import MOVING, arguments
 from tests.recipes import recipe
 

@@ -28,7 +28,7 @@ from raftlog.apply.transactions.write_set import (
 from raftlog.backends.sqlite3.connection.side import file_uri
 from raftlog.backends.sqlite3.tables.counters import LAST_KEY
 from raftlog.exceptions.storage import SnapshotError
-from raftlog.operations.moving.sequences import continue_after
+from raftlog.operations.key_sequences import continue_after
 
 # SQLite creates sqlite_sequence together with the first table that needs it, which the restored database may lack.
 _CREATE_COUNTERS: Final = (

@@ -12,7 +12,7 @@ from django.apps import apps
 from django.db import DEFAULT_DB_ALIAS, DatabaseError, connections
 from django.db.models import Model
 
-from raftlog.client.beside_default.relations import is_replicated
+from raftlog.client.routing import is_replicated
 from raftlog.conf import current_settings
 from raftlog.conf.aliases import is_second_alias
 from raftlog.django_internals.handlers import wrapping_queries

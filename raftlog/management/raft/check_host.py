@@ -35,6 +35,7 @@ from django.db import DatabaseError
 from raftlog.backends.sqlite3.inspection.litestream import litestream_problem
 from raftlog.checks import TAG
 from raftlog.checks.commands import check_waiting_calls
+from raftlog.client.routing import routing_only
 from raftlog.conf import Settings, current_settings
 from raftlog.conf.weak_keys import check_keys
 from raftlog.exceptions import RaftlogError
@@ -46,7 +47,6 @@ from raftlog.operations.certificates import server_tls
 from raftlog.operations.data_location import data_dir_warning
 from raftlog.operations.host_checks import FAILED, OK, PART_HOST_CHECKS, WARNING, MissingLines, Row
 from raftlog.operations.loopback import loopback_problem
-from raftlog.operations.moving import guard
 from raftlog.operations.recovery.local_state import find_local_state
 from raftlog.operations.status.migrations import describe_unapplied, unapplied_migrations
 from raftlog.operations.status.report import NodeStatus
@@ -88,7 +88,7 @@ def run(options: dict[str, Any], output: Output) -> int:
     return int(failed)
 
 
-@guard.suspended()
+@routing_only()
 def settings_rows() -> list[Row]:
     messages = checks.run_checks(tags=[TAG])
     # An error of any other system check stops `raft run` too.

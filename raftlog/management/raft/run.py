@@ -68,7 +68,6 @@ from raftlog.node.releases.launch import CHECK_OPTION, Launch
 from raftlog.node.run import keep_last_end, run_node
 from raftlog.node.temporary_identity import become_temporary
 from raftlog.operations.ask import is_listening
-from raftlog.operations.moving.shared_default import DefaultProbe
 from raftlog.operations.status.conditions import describe_condition
 from raftlog.raft.server.node_request import (
     handlers_of,
@@ -167,7 +166,7 @@ def serve(settings: conf.Settings, launch: Launch, output: Output, on_listening:
         pages = LinkedPages(settings)
         site = pages.beside(site_application())
         loggers.ensure_output()
-        handlers = handlers_of(pages, DefaultProbe())
+        handlers = handlers_of(pages)
         return run_node(settings, site, handlers, launch, on_ready=on_ready, on_waiting=output.line)
     except DirectoryInUse:
         raise  # another node is running here, so there is no exit reason to record for `raft status`

@@ -14,7 +14,7 @@ from django.db.models.signals import post_save
 from django.db.transaction import TransactionManagementError
 from django.test import Client, TestCase
 
-from raftlog.django_internals.atomic_blocks import request_block
+from raftlog.contrib.beside_default.django_internals.atomic_blocks import request_block
 from raftlog.exceptions import InsideTransaction
 from tests.differential.views.bank import commands
 from tests.differential.views.bank.models import Account

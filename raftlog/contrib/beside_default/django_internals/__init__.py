@@ -1,0 +1,1 @@
+"""The private names of Django that only this part uses, and the attributes that it replaces."""

@@ -1,0 +1,1 @@
+"""The subcommands of `manage.py raft` that this part adds."""

@@ -1,0 +1,208 @@
+"""Move the rows of models to the database that the router names, from `default` to the replicated one or back.
+
+Run it on one host after `migrate`, while the nodes are running and the site is stopped. It lists the models and asks.
+It then copies their rows, with their many-to-many and parent tables and their sequences, compares the copy, and commits
+it as one transaction. Rows that migrations have put in the new tables are replaced. No signals are sent. If
+content types or permissions move, the missing ones are created.
+
+The old tables get the suffix _moved, and lose their constraints to the other tables. Drop them once you no longer need
+them. After an interruption, run the command again.
+
+--dry-run names whatever would stop the move, including each value that the other engine would refuse or change. Run it
+with the new code before `migrate`, while the site still runs.
+
+examples:
+  manage.py raft move --dry-run
+  manage.py raft move
+  manage.py raft move --keep shop.Product --noinput
+"""
+
+import os
+from collections.abc import Collection
+from io import StringIO
+from typing import Any
+
+from django.core.management import call_command
+from django.core.management.base import CommandError, CommandParser
+from django.db import DEFAULT_DB_ALIAS, connections
+from django.db.migrations.executor import MigrationExecutor
+from django.db.models import Model
+from rich.table import Table
+
+from raftlog.client.routing import routing_only
+from raftlog.conf import Settings, current_settings
+from raftlog.contrib.beside_default.moving.location import LocalCopy, Route
+from raftlog.contrib.beside_default.moving.move import create_new_tables, move_tables, resume_interrupted
+from raftlog.contrib.beside_default.moving.new_tables import describe_skipped_sql
+from raftlog.contrib.beside_default.moving.plan import (
+    Action,
+    Plan,
+    TableMove,
+    models_to_move,
+    plan_move,
+    reasons_against,
+)
+from raftlog.contrib.beside_default.moving.shared_default import reasons_against_returning
+from raftlog.contrib.beside_default.moving.skipped_migrations import refuse_skipped_changes
+from raftlog.contrib.beside_default.moving.tables import labels_of
+from raftlog.management.confirm import add_noinput_argument, confirm
+from raftlog.management.output import PERCENT, Output, table
+from raftlog.operations.recovery.copies import refuse_copy
+from raftlog.utils import hints
+from raftlog.utils.staleness import local_reads
+
+FRESH_READS = True
+NOTHING_TO_MOVE = "Every model's rows are where the router sends it, so there is nothing to move."
+
+type Models = dict[str, list[type[Model]]]  # by the alias of their target
+
+
+def add_arguments(parser: CommandParser) -> None:
+    parser.add_argument("--dry-run", action="store_true", help="only show the plan, and whatever would stop it")
+    parser.add_argument(
+        "--keep",
+        nargs="+",
+        action="extend",
+        default=[],
+        metavar="APP.MODEL",
+        help="copy nothing for these models, and keep the rows that they have in the database that the router names",
+    )
+    add_noinput_argument(parser)
+
+
+def run(options: dict[str, Any], output: Output) -> None:
+    settings = current_settings()
+    if settings.database == DEFAULT_DB_ALIAS:
+        raise CommandError(
+            "The whole database is replicated, so there is nothing to move. To create a cluster from an existing "
+            "database, run `manage.py raft init --adopt`."
+        )
+    if os.environ.get(hints.PLAYGROUND) and connections[DEFAULT_DB_ALIAS].vendor != "sqlite":
+        raise CommandError(
+            "The playground uses your real 'default', whose rows would move to or from a database that is deleted when "
+            "it ends. Run this command outside the playground."
+        )
+    call_command("check", stdout=StringIO())  # the new database might not store a model's values exactly
+    if options["dry_run"]:
+        with local_reads():
+            try_out(settings, options, output)
+    else:
+        move(settings, options, output)
+
+
+def try_out(settings: Settings, options: dict[str, Any], output: Output) -> None:
+    routes = {alias: Route.to(alias, LocalCopy) for alias in (settings.database, DEFAULT_DB_ALIAS)}
+    models = {alias: found for alias, route in routes.items() if (found := models_to_move(route))}
+    for alias in models:
+        refuse_skipped_migrations(routes[alias])
+    kept = find_kept(options["keep"], models)
+    plans = [plan_move(routes[alias], found, kept) for alias, found in models.items()]
+    show_or_refuse(settings, plans, output, is_dry_run=True)
+    output.line("Nothing prevents this move." if plans else NOTHING_TO_MOVE)
+    output.result({"models": {each.model._meta.label: describe(plan, each) for plan in plans for each in plan.moves}})
+
+
+def move(settings: Settings, options: dict[str, Any], output: Output) -> None:
+    refuse_copy(settings)  # the first step may write only to 'default', which the log does not guard
+    resumed = resume_interrupted()
+    for alias, tables in resumed.items():
+        output.line(f"Finished the interrupted move of {', '.join(tables)} to {alias!r}.")
+    aliases = (settings.database, DEFAULT_DB_ALIAS)
+    models = {alias: found for alias in aliases if (found := models_to_move(Route.to(alias)))}
+    kept = find_kept(options["keep"], models)
+    if not models:
+        output.line("Nothing else is to be moved." if resumed else NOTHING_TO_MOVE)
+        output.result({"models": {}})
+        remind_of_backups(settings, list(resumed), output)
+        return
+    refuse_unapplied(aliases)
+    for alias, found in models.items():
+        route = Route.to(alias)
+        if note := describe_skipped_sql(alias, create_new_tables(route, found)):
+            output.note(note)
+    show_or_refuse(settings, [plan_move(Route.to(alias), models[alias], kept) for alias in models], output)
+    confirm(output, "Move these models, and rename their old tables?", options)
+
+    results: dict[TableMove, str | None] = {}
+    for alias, found in models.items():
+        with output.progress("copying", counts=PERCENT) as on_progress:
+            results |= move_tables(alias, found, kept, on_progress)
+    report(results, output)
+    remind_of_backups(settings, [*resumed, *models], output)
+
+
+def remind_of_backups(settings: Settings, targets: list[str], output: Output) -> None:
+    if settings.database in targets and not (settings.backup_interval or settings.archive_interval):
+        output.line(
+            "The backups of 'default' no longer have these rows, and raftlog makes none. Set "
+            "RAFTLOG['BACKUP_STORAGE'] and RAFTLOG['BACKUP_INTERVAL'], or run `manage.py raft backup` regularly.",
+            style="yellow",
+        )
+
+
+def find_kept(labels: list[str], models: Models) -> set[type[Model]]:
+    by_label = {model._meta.label_lower: model for found in models.values() for model in found}
+    named = " ".join(labels).replace(",", " ").split()  # as `migrate` lists them
+    if unknown := [label for label in named if label.lower() not in by_label]:
+        raise CommandError(
+            f"--keep names {unknown[0]}, but these are the models to move: {labels_of(by_label.values()) or 'none'}."
+        )
+    return {by_label[label.lower()] for label in named}
+
+
+def refuse_unapplied(aliases: Collection[str]) -> None:
+    for alias in aliases:
+        executor = MigrationExecutor(connections[alias])
+        if plan := executor.migration_plan(executor.loader.graph.leaf_nodes()):
+            raise CommandError(f"{plan[0][0]} has not been applied to {alias!r}. Run `manage.py migrate` first.")
+
+
+def refuse_skipped_migrations(route: Route) -> None:
+    """Raise what `migrate` would."""
+    executor = MigrationExecutor(connections[route.source.alias])
+    loader = executor.loader
+    applied = [key for key in loader.applied_migrations if key in loader.graph.nodes]
+    with routing_only():
+        refuse_skipped_changes(
+            route, executor.migration_plan(loader.graph.leaf_nodes()), loader.project_state(applied).apps
+        )
+
+
+def show_or_refuse(settings: Settings, plans: list[Plan], output: Output, *, is_dry_run: bool = False) -> None:
+    reasons = [reason for plan in plans for reason in reasons_against(plan, is_dry_run=is_dry_run)]
+    if any(plan.route.target.alias == DEFAULT_DB_ALIAS and plan.copied() for plan in plans):
+        reasons += reasons_against_returning(settings)
+    if reasons:
+        raise CommandError("\n".join(["No rows were moved:", *reasons]))
+    for plan in plans:
+        output.show(render_plan(plan))
+
+
+def render_plan(plan: Plan) -> Table:
+    rows = [[each.model._meta.label, each.old_rows, each.new_rows, describe(plan, each)["plan"]] for each in plan.moves]
+    return table(["model", *(f"rows in {side.alias}" for side in plan.route), "plan"], rows)
+
+
+def describe(plan: Plan, move: TableMove) -> dict[str, Any]:
+    target = plan.route.target
+    if move.action is Action.KEEP:
+        text = "copy nothing"
+    elif move.new_rows:
+        text = "replace the rows that migrations have added"
+    elif target.was_used(move.table):
+        text = "copy, which may bring back deleted rows (see --keep)"
+    else:
+        text = "copy"
+    return {"to": target.alias, "rows": move.old_rows, "plan": text}
+
+
+def report(moved: dict[TableMove, str | None], output: Output) -> None:
+    results = {
+        each.model._meta.label: {"copied": each.old_rows if each.action is Action.COPY else 0, "old_table": name}
+        for each, name in moved.items()
+    }
+    output.result({"models": results})
+    output.show(
+        table(["model", "rows copied", "old table"], [[label, *each.values()] for label, each in results.items()])
+    )
+    output.line("The models are now served from their new tables. Drop the old ones once you no longer need them.")

@@ -1,0 +1,1 @@
+"""Keeps the transactions of the two databases from committing half of a request (rule: beside default)."""
