@@ -16,7 +16,7 @@ from django.utils.asyncio import async_unsafe
 from raftlog.client.routing import is_routing_only, routing_only
 from raftlog.conf import current_settings
 from raftlog.conf.platforms import IS_WINDOWS
-from raftlog.contrib.beside_default.moving.location import LocalCopy, Route, Side
+from raftlog.contrib.beside_default.moving.location import DatabaseView, LocalCopy, MoveDirection
 from raftlog.contrib.beside_default.moving.tables import is_movable
 from raftlog.django_internals.testing import is_testing
 from raftlog.exceptions.commands import NotMoved
@@ -35,22 +35,25 @@ def refuse_unmoved(model: type[Model], is_replicated: IsReplicated) -> None:
     replicated = current_settings().database
     if not is_current or replicated == DEFAULT_DB_ALIAS or IS_WINDOWS:
         return
-    route = Route.to(replicated) if is_replicated(model) else Route.to(DEFAULT_DB_ALIAS, LocalCopy)
+    if is_replicated(model):
+        direction = MoveDirection.to(replicated)
+    else:
+        direction = MoveDirection.to(DEFAULT_DB_ALIAS, LocalCopy)
     try:
-        waiting = _waiting_tables(model, route, is_replicated)
+        waiting = _waiting_tables(model, direction, is_replicated)
     except SynchronousOnlyOperation:  # the query itself runs in a thread, and asks the router again
         return
     if waiting:
         raise NotMoved(
-            f"The router sends {model._meta.label} to {route.target.alias!r}, but the rows of {waiting[0]} have not "
-            f"been moved there from {route.source.alias!r}. Run `manage.py raft move`."
+            f"The router sends {model._meta.label} to {direction.target.alias!r}, but the rows of {waiting[0]} have "
+            f"not been moved there from {direction.source.alias!r}. Run `manage.py raft move`."
         )
     if waiting is not None:
         _usable.add(model)
 
 
 @async_unsafe
-def _waiting_tables(model: type[Model], route: Route, is_replicated: IsReplicated) -> list[str] | None:
+def _waiting_tables(model: type[Model], direction: MoveDirection, is_replicated: IsReplicated) -> list[str] | None:
     """Return None if neither database can tell, and the model is read from a third one."""
     if not (tables := _tables_of(model)):
         return []
@@ -59,7 +62,7 @@ def _waiting_tables(model: type[Model], route: Route, is_replicated: IsReplicate
         _usable.update(each for each in _all_models() if _is_settled(copy, each, is_here=is_replicated(each)))
     elif not is_replicated(model):
         try:
-            recorded = route.target.records.tables()
+            recorded = direction.target.records.tables()
         except OperationalError:
             if _is_read_from_default(model):
                 raise
@@ -67,7 +70,7 @@ def _waiting_tables(model: type[Model], route: Route, is_replicated: IsReplicate
         _usable.update(
             each for each in _all_models() if not is_replicated(each) and recorded.isdisjoint(_tables_of(each))
         )
-    return [] if model in _usable else [table for table in tables if _must_wait(route, table)]
+    return [] if model in _usable else [table for table in tables if _must_wait(direction, table)]
 
 
 def _is_read_from_default(model: type[Model]) -> bool:
@@ -99,16 +102,18 @@ def _is_settled(copy: LocalCopy, model: type[Model], *, is_here: bool) -> bool:
     )
 
 
-def _has_left(side: Side, table: str) -> bool:
-    latest = side.records.finished.get(table)
-    return table in side.records.leaving or (latest is not None and not latest.has_arrived_in(side.alias))
+def _has_left(database: DatabaseView, table: str) -> bool:
+    latest = database.records.finished.get(table)
+    return table in database.records.leaving or (latest is not None and not latest.has_arrived_in(database.alias))
 
 
-def _must_wait(route: Route, table: str) -> bool:
-    source, target = route
+def _must_wait(direction: MoveDirection, table: str) -> bool:
+    source, target = direction
     if target.is_waiting(table) or table in target.records.leaving:
         return True
     has_left = _has_left(target, table)
     if source.alias == DEFAULT_DB_ALIAS and table in target.tables and not has_left:
         return False
-    return route.holder_of(table) is source or (has_left and not source.tables)  # the source may be unreadable
+    return direction.database_with_rows(table) is source or (
+        has_left and not source.tables
+    )  # the source may be unreadable

@@ -28,7 +28,7 @@ CONNECT_TIMEOUT: Final = 3  # seconds for which the first query of a local model
 _NO_ENGINE: Final = "django.db.backends.dummy"  # Django allows an empty DATABASES["default"]
 
 
-class Side:
+class DatabaseView:
     """One of the two databases, as it was when it was first asked. Make a new one after a change."""
 
     def __init__(self, alias: str) -> None:
@@ -83,7 +83,7 @@ class Side:
         return name is not None and (has_rows(self.alias, name) or bool(last_key(self.alias, name)))
 
 
-class LocalCopy(Side):
+class LocalCopy(DatabaseView):
     """This host's copy of the replicated database, which needs no leader. It is empty if it cannot be read."""
 
     @cached_property
@@ -121,38 +121,38 @@ def _exists(alias: str) -> bool:
     return default.vendor != "sqlite" or name.startswith("file:") or Path(name).exists()  # connecting would create it
 
 
-class Route(NamedTuple):
+class MoveDirection(NamedTuple):
     """The direction of a move."""
 
-    source: Side
-    target: Side
+    source: DatabaseView
+    target: DatabaseView
 
     @classmethod
-    def to(cls, alias: str, replicated: type[Side] = Side) -> Route:
+    def to(cls, alias: str, replicated: type[DatabaseView] = DatabaseView) -> MoveDirection:
         """`replicated` is the class with which to read the replicated database."""
-        sides = Side(DEFAULT_DB_ALIAS), replicated(current_settings().database)
+        sides = DatabaseView(DEFAULT_DB_ALIAS), replicated(current_settings().database)
         return cls(*reversed(sides)) if alias == DEFAULT_DB_ALIAS else cls(*sides)
 
-    def refreshed(self) -> Route:
-        return Route(*(type(side)(side.alias) for side in self))
+    def refreshed(self) -> MoveDirection:
+        return MoveDirection(*(type(database)(database.alias) for database in self))
 
-    def holder_of(self, table: str) -> Side | None:
-        """Return the side that has the table's rows, or None if nothing tells."""
-        present = [side for side in self if side.table_with_rows(table)]
+    def database_with_rows(self, table: str) -> DatabaseView | None:
+        """Return the database that has the table's rows, or None if nothing tells."""
+        present = [database for database in self if database.table_with_rows(table)]
         if latest := self.latest_move(table):
             # The record has outlived its table if the model was deleted, or if that database was restored.
-            present = [side for side in present if latest.has_arrived_in(side.alias)] or present
+            present = [database for database in present if latest.has_arrived_in(database.alias)] or present
         if len(present) > 1:
-            present = [side for side in present if side.has_rows(table)]
+            present = [database for database in present if database.has_rows(table)]
         return present[0] if len(present) == 1 else None
 
     def latest_move(self, table: str) -> Record | None:
-        moves = [side.records.finished[table] for side in self if table in side.records.finished]
+        moves = [database.records.finished[table] for database in self if table in database.records.finished]
         return max(moves, key=lambda record: record.number, default=None)
 
     def next_number(self, table: str) -> int:
         """Return the number of the table's next move. Either database may have been restored."""
-        return max(side.records.number_of(table) for side in self) + 1
+        return max(database.records.number_of(table) for database in self) + 1
 
     def routed_models(self) -> list[type[Model]]:
         """Return the models that the routers send to the target, sorted by label."""
@@ -178,7 +178,7 @@ class Route(NamedTuple):
         if not self.source.table_with_rows(table):
             return False
         is_known = self.source.alias == DEFAULT_DB_ALIAS or table in self.source.records.leaving
-        return is_known or self.latest_move(table) is not None or self.holder_of(table) is self.source
+        return is_known or self.latest_move(table) is not None or self.database_with_rows(table) is self.source
 
 
 def target_of(model: type[Model]) -> str | None:

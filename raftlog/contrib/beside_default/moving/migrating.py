@@ -16,7 +16,7 @@ from django.db.models.signals import pre_migrate
 from raftlog.client.routing import routing_only
 from raftlog.conf import current_settings
 from raftlog.contrib.beside_default.moving import new_tables
-from raftlog.contrib.beside_default.moving.location import LocalCopy, Route
+from raftlog.contrib.beside_default.moving.location import LocalCopy, MoveDirection
 from raftlog.contrib.beside_default.moving.skipped_migrations import refuse_skipped_changes
 from raftlog.contrib.beside_default.moving.tables import labels_of
 from raftlog.django_internals.handlers import wrapping_queries
@@ -35,15 +35,15 @@ def around_migrate() -> Iterator[None]:
             if sender.label != "raftlog" or is_testing() or using not in (DEFAULT_DB_ALIAS, replicated):
                 return
             if using == DEFAULT_DB_ALIAS:
-                refuse_skipped_changes(Route.to(replicated, LocalCopy), plan, apps)
-            refuse_skipped_changes(Route.to(DEFAULT_DB_ALIAS, LocalCopy), plan, apps)
+                refuse_skipped_changes(MoveDirection.to(replicated, LocalCopy), plan, apps)
+            refuse_skipped_changes(MoveDirection.to(DEFAULT_DB_ALIAS, LocalCopy), plan, apps)
             if using == DEFAULT_DB_ALIAS:
-                route = Route.to(using, LocalCopy)  # migrating `default` needs no leader
+                direction = MoveDirection.to(using, LocalCopy)  # migrating `default` needs no leader
                 stack.enter_context(_seeding_once_written(replicated))
             else:
-                route = Route.to(using)
+                direction = MoveDirection.to(using)
             stream = (kwargs.get("stdout") or sys.stdout) if kwargs["verbosity"] else None
-            stack.enter_context(_preparing(route, _with_old_table(route, plan), apps, stream))
+            stack.enter_context(_preparing(direction, _with_old_table(direction, plan), apps, stream))
 
         pre_migrate.connect(begin)
         stack.callback(pre_migrate.disconnect, begin)
@@ -59,23 +59,25 @@ def _seeding_once_written(alias: str) -> Iterator[None]:
         nonlocal has_written
         if not has_written and may_write(sql, connections[alias]):
             has_written = True
-            stack.enter_context(new_tables.seeding(Route.to(alias), []))  # only the tables that are marked as waiting
+            stack.enter_context(
+                new_tables.seeding(MoveDirection.to(alias), [])
+            )  # only the tables that are marked as waiting
         return execute(sql, *arguments)
 
     with ExitStack() as stack, wrapping_queries(connections[alias], begin_at_write):
         yield
 
 
-def _with_old_table(route: Route, plan: list[tuple[Migration, bool]]) -> list[type[Model]]:
+def _with_old_table(direction: MoveDirection, plan: list[tuple[Migration, bool]]) -> list[type[Model]]:
     """Only a new table needs the source, because it would be served without its old rows. Raises CommandError."""
     try:
-        return route.left_behind()
+        return direction.left_behind()
     except OperationalError as error:
-        alias = route.target.alias
+        alias = direction.target.alias
         for migration, is_backwards in plan:
             if not is_backwards and _creates_table(migration, alias):
                 raise CommandError(
-                    f"{migration} creates a table in {alias!r} whose rows may still be in {route.source.alias!r}, "
+                    f"{migration} creates a table in {alias!r} whose rows may still be in {direction.source.alias!r}, "
                     f"which cannot be read ({str(error).strip()}). Run this command again once it can."
                 ) from error
         return []
@@ -89,24 +91,28 @@ def _creates_table(migration: Migration, alias: str) -> bool:
 
 
 @contextmanager
-def _preparing(route: Route, old: list[type[Model]], migrated: Apps, stream: TextIO | None) -> Iterator[None]:
-    alias = route.target.alias
-    with new_tables.seeding(route, old) as waiting:
-        created = new_tables.create_missing(route, waiting, migrated)
+def _preparing(
+    direction: MoveDirection, old: list[type[Model]], migrated: Apps, stream: TextIO | None
+) -> Iterator[None]:
+    alias = direction.target.alias
+    with new_tables.seeding(direction, old) as waiting:
+        created = new_tables.create_missing(direction, waiting, migrated)
         _notify(stream, new_tables.describe_skipped_sql(alias, created))
         yield
-    _notify(stream, _reminder(route.refreshed(), old))
+    _notify(stream, _reminder(direction.refreshed(), old))
 
 
-def _reminder(route: Route, old: list[type[Model]]) -> str:
+def _reminder(direction: MoveDirection, old: list[type[Model]]) -> str:
     """Old rows count even if the project has written to the new table, because nothing shows that it copied them."""
-    waiting = route.target.records.waiting if old else {}
-    found = [model for model in old if model._meta.db_table in waiting or route.source.has_rows(model._meta.db_table)]
+    waiting = direction.target.records.waiting if old else {}
+    found = [
+        model for model in old if model._meta.db_table in waiting or direction.source.has_rows(model._meta.db_table)
+    ]
     if not found:
         return ""
     return (
-        f"The router sends these models to {route.target.alias!r}, but their tables and rows are still in "
-        f"{route.source.alias!r}, where they are no longer read: {labels_of(found)}. Run `manage.py raft move`."
+        f"The router sends these models to {direction.target.alias!r}, but their tables and rows are still in "
+        f"{direction.source.alias!r}, where they are no longer read: {labels_of(found)}. Run `manage.py raft move`."
     )
 
 

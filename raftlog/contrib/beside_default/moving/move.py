@@ -18,7 +18,7 @@ from django.db.models import Model
 from raftlog.conf import current_settings
 from raftlog.contrib.beside_default.moving import new_tables, old_tables, permissions, records
 from raftlog.contrib.beside_default.moving.digest import Digest
-from raftlog.contrib.beside_default.moving.location import Route, Side
+from raftlog.contrib.beside_default.moving.location import DatabaseView, MoveDirection
 from raftlog.contrib.beside_default.moving.plan import Action, TableMove, plan_move
 from raftlog.contrib.beside_default.moving.records import FINISHED, Record, State
 from raftlog.contrib.beside_default.moving.refusals import ENGINES
@@ -38,12 +38,12 @@ def resume_interrupted() -> dict[str, list[str]]:
     """
     finished = {}
     for alias in (DEFAULT_DB_ALIAS, current_settings().database):
-        route = Route.to(alias)
-        source = route.source
+        direction = MoveDirection.to(alias)
+        source = direction.source
         if not source.records.leaving:
             continue
-        arrived = _arrivals(route)
-        wanted = {model._meta.db_table for model in route.routed_models()} | arrived.keys()
+        arrived = _arrivals(direction)
+        wanted = {model._meta.db_table for model in direction.routed_models()} | arrived.keys()
         old_tables.finish_leaving(source, arrived.values())
         old_tables.cancel_leaving(
             source, [each for each in source.records.leaving.values() if each.table not in wanted]
@@ -53,55 +53,55 @@ def resume_interrupted() -> dict[str, list[str]]:
     return finished
 
 
-def _arrivals(route: Route) -> dict[str, Record]:
+def _arrivals(direction: MoveDirection) -> dict[str, Record]:
     """Return the target's records of the attempts that the source has not finished."""
-    finished = route.target.records.finished
+    finished = direction.target.records.finished
     return {
         table: finished[table]
-        for table, leaving in route.source.records.leaving.items()
+        for table, leaving in direction.source.records.leaving.items()
         if table in finished and finished[table].detail == leaving.detail
     }
 
 
-def create_new_tables(route: Route, models: list[type[Model]]) -> list[type[Model]]:
+def create_new_tables(direction: MoveDirection, models: list[type[Model]]) -> list[type[Model]]:
     """Do what `migrate` would, because a model changes its database without a migration. Returns the created models."""
-    absent = [model for model in models if model._meta.db_table not in route.target.tables]
+    absent = [model for model in models if model._meta.db_table not in direction.target.tables]
     if not absent:
         return []
-    with new_tables.seeding(route, absent) as waiting:
-        return new_tables.create_missing(route, waiting, apps)
+    with new_tables.seeding(direction, absent) as waiting:
+        return new_tables.create_missing(direction, waiting, apps)
 
 
 def move_tables(
     target: str, models: list[type[Model]], kept: Collection[type[Model]], on_progress: OnProgress
 ) -> dict[TableMove, str | None]:
     """Return what was done with each table, and its old table's new name, if it has one. Raises CommandError."""
-    tables, route = {model._meta.db_table for model in models}, Route.to(target)
-    old_tables.begin_leaving(route, [table for table in tables if route.source.table_with_rows(table)])
-    source = Side(route.source.alias)
+    tables, direction = {model._meta.db_table for model in models}, MoveDirection.to(target)
+    old_tables.begin_leaving(direction, [table for table in tables if direction.source.table_with_rows(table)])
+    source = DatabaseView(direction.source.alias)
     leaving = {table: record for table, record in source.records.leaving.items() if table in tables}
     try:
-        moves, arrivals = _fill_new_tables(Route(source, Side(target)), models, kept, on_progress)
+        moves, arrivals = _fill_new_tables(MoveDirection(source, DatabaseView(target)), models, kept, on_progress)
     except (RefusedValue, IntegrityError) as error:
         old_tables.cancel_leaving(source, leaving.values())
         raise CommandError(f"{target!r} refuses a row, so no rows were moved to it:\n{error}") from error
-    if not Side(source.alias).records.leaving.items() >= leaving.items():
+    if not DatabaseView(source.alias).records.leaving.items() >= leaving.items():
         raise CommandError(_OVERLAP)
     old_tables.finish_leaving(source, arrivals)
     return {move: source.retired_name(leaving[move.table]) if move.table in leaving else None for move in moves}
 
 
 def _fill_new_tables(
-    route: Route, models: list[type[Model]], kept: Collection[type[Model]], on_progress: OnProgress
+    direction: MoveDirection, models: list[type[Model]], kept: Collection[type[Model]], on_progress: OnProgress
 ) -> tuple[list[TableMove], list[Record]]:
-    """Nothing may have asked `route.target` yet, because its tables are not locked."""
-    alias = route.target.alias
+    """Nothing may have asked `direction.target` yet, because its tables are not locked."""
+    alias = direction.target.alias
     with transaction.atomic(using=alias), connections[alias].cursor() as cursor:
         for model in models:
             lock(alias, model._meta.db_table)
-        if _arrivals(route):
+        if _arrivals(direction):
             raise CommandError(_OVERLAP)
-        plan = plan_move(route, models, kept)  # again, because there may have been writes since the confirmation
+        plan = plan_move(direction, models, kept)  # again, because there may have been writes since the confirmation
         if plan.conflicts:
             raise CommandError("\n".join(plan.conflicts))
         copies = [move for move in plan.moves if move.action is Action.COPY]
@@ -109,23 +109,23 @@ def _fill_new_tables(
         for move in copies:
             if move.new_rows:
                 cursor.execute(f"DELETE FROM {quoted(alias, move.table)}")
-        digests = {move: _copy(route, move, progress) for move in copies}
+        digests = {move: _copy(direction, move, progress) for move in copies}
         for move, digest in digests.items():  # only now, because a trigger of one table may write to another
-            _compare(route, move, digest, progress)
+            _compare(direction, move, digest, progress)
         connections[alias].check_constraints([move.table for move in copies])  # unlike the commit, this names the row
         for move in plan.moves:
-            _carry_sequence(route, move.model)
+            _carry_sequence(direction, move.model)
         permissions.create_missing(alias, models)
-        arrivals = [_arrival(route, move.table) for move in plan.moves]
+        arrivals = [_arrival(direction, move.table) for move in plan.moves]
         records.replace(alias, {move.table for move in plan.moves}, [*FINISHED, State.WAITING], arrivals)
         progress.step("committing")
     return plan.moves, arrivals
 
 
-def _arrival(route: Route, table: str) -> Record:
-    leaving = route.source.records.leaving.get(table)
-    number = route.next_number(table)
-    return Record(records.arrival_in(route.target.alias), number, leaving.detail if leaving else "kept", table)
+def _arrival(direction: MoveDirection, table: str) -> Record:
+    leaving = direction.source.records.leaving.get(table)
+    number = direction.next_number(table)
+    return Record(records.arrival_in(direction.target.alias), number, leaving.detail if leaving else "kept", table)
 
 
 class _Progress:
@@ -141,10 +141,13 @@ class _Progress:
         self._on_progress(self._done, self._total, self._text)
 
 
-def _copy(route: Route, move: TableMove, progress: _Progress) -> str:
+def _copy(direction: MoveDirection, move: TableMove, progress: _Progress) -> str:
     """Return the digest of the old rows."""
-    source, digest = route.source.alias, Digest()
-    rows, old_table = TableRows(move.model, source, route.target.alias), route.source.table_with_rows(move.table)
+    source, digest = direction.source.alias, Digest()
+    rows, old_table = (
+        TableRows(move.model, source, direction.target.alias),
+        direction.source.table_with_rows(move.table),
+    )
     assert old_table is not None
     progress.step(f"copying {move.model._meta.label}")
     with transaction.atomic(using=source):
@@ -156,17 +159,17 @@ def _copy(route: Route, move: TableMove, progress: _Progress) -> str:
     return str(digest)
 
 
-def _compare(route: Route, move: TableMove, expected: str, progress: _Progress) -> None:
-    label, alias = move.model._meta.label, route.target.alias
+def _compare(direction: MoveDirection, move: TableMove, expected: str, progress: _Progress) -> None:
+    label, alias = move.model._meta.label, direction.target.alias
     progress.step(f"comparing {label}")
-    if TableRows(move.model, route.source.alias, alias).digest(alias, move.table, progress.advance) != expected:
+    if TableRows(move.model, direction.source.alias, alias).digest(alias, move.table, progress.advance) != expected:
         raise RefusedValue(
             f"The copy of {label} differs from its old rows. A trigger in {alias!r} may have changed it."
         )
 
 
-def _carry_sequence(route: Route, model: type[Model]) -> None:
-    source, target = route
+def _carry_sequence(direction: MoveDirection, model: type[Model]) -> None:
+    source, target = direction
     table, field = model._meta.db_table, model._meta.auto_field
     if field is None or connections[target.alias].vendor not in ENGINES:
         return

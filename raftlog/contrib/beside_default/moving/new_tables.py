@@ -12,25 +12,25 @@ from django.db.models import Model
 
 from raftlog.contrib.beside_default.moving import old_tables, records
 from raftlog.contrib.beside_default.moving.digest import count_in, digest_of_table
-from raftlog.contrib.beside_default.moving.location import Route, Side
+from raftlog.contrib.beside_default.moving.location import DatabaseView, MoveDirection
 from raftlog.contrib.beside_default.moving.records import MIGRATING, Record, State
 from raftlog.django_internals.migrations import database_operations
 
 
 @contextmanager
-def seeding(route: Route, with_old_table: list[type[Model]]) -> Iterator[set[str]]:
+def seeding(direction: MoveDirection, with_old_table: list[type[Model]]) -> Iterator[set[str]]:
     """Count what the block writes to the waiting tables as the rows of migrations. Yields the names of those tables."""
     old = {model._meta.db_table for model in with_old_table}
-    marks = _mark_waiting(route, old)
+    marks = _mark_waiting(direction, old)
     try:
         yield {mark.table for mark in marks}
     finally:
         if marks:
-            _note_seeds(route.refreshed(), marks, old)
+            _note_seeds(direction.refreshed(), marks, old)
 
 
-def _note_seeds(route: Route, marks: list[Record], old: set[str]) -> None:
-    source, target = route
+def _note_seeds(direction: MoveDirection, marks: list[Record], old: set[str]) -> None:
+    source, target = direction
     # A move on another host may have finished meanwhile.
     created = [mark for mark in marks if mark.table in target.tables and mark.table in target.records.waiting]
     seeded = [mark._replace(detail=digest_of_table(target.alias, mark.table)) for mark in created]
@@ -38,51 +38,55 @@ def _note_seeds(route: Route, marks: list[Record], old: set[str]) -> None:
     def is_needed(mark: Record) -> bool:
         """Nobody needs to wait for a table that has never had a row."""
         table = mark.table
-        return bool(count_in(mark.detail)) or table not in old or source.was_used(table) or route.is_forgotten(table)
+        return (
+            bool(count_in(mark.detail)) or table not in old or source.was_used(table) or direction.is_forgotten(table)
+        )
 
     records.replace(target.alias, {mark.table for mark in seeded}, [State.WAITING], list(filter(is_needed, seeded)))
 
 
-def _mark_waiting(route: Route, old: set[str]) -> list[Record]:
+def _mark_waiting(direction: MoveDirection, old: set[str]) -> list[Record]:
     """Another host's `default` may have an old table that this host's lacks, so the earlier marks count too."""
-    target = route.target
+    target = direction.target
     tables = sorted((old | target.records.waiting.keys()) - target.records.leaving.keys())
     marks = [
         Record(State.WAITING, target.records.number_of(table) + 1, MIGRATING, table)
         for table in tables
-        if target.is_waiting(table) or (table in old and _begins_to_wait(route, table))
+        if target.is_waiting(table) or (table in old and _begins_to_wait(direction, table))
     ]
-    departures = _forgotten_departures(route, old.intersection(tables) - {mark.table for mark in marks})
+    departures = _forgotten_departures(direction, old.intersection(tables) - {mark.table for mark in marks})
     # A mark that the project's rows have ended goes, or the table would wait again once the project has emptied it.
     records.replace(target.alias, tables, [State.WAITING], [*marks, *departures])
     return marks
 
 
-def _forgotten_departures(route: Route, tables: set[str]) -> list[Record]:
+def _forgotten_departures(direction: MoveDirection, tables: set[str]) -> list[Record]:
     """Return the moves that a restored target lacks. Without them, the guard would serve its outdated rows."""
-    source, target = route
+    source, target = direction
     return [
         latest
         for table in sorted(tables)
-        if (latest := route.latest_move(table)) and latest.has_arrived_in(source.alias)
+        if (latest := direction.latest_move(table)) and latest.has_arrived_in(source.alias)
         if target.records.number_of(table) < latest.number
     ]
 
 
-def _begins_to_wait(route: Route, table: str) -> bool:
-    source, target = route
+def _begins_to_wait(direction: MoveDirection, table: str) -> bool:
+    source, target = direction
     if table not in target.tables:
         return True
-    if table in target.records.waiting or not (route.holder_of(table) is source or route.is_forgotten(table)):
+    if table in target.records.waiting or not (
+        direction.database_with_rows(table) is source or direction.is_forgotten(table)
+    ):
         return False
     # Without a move on record, the project may have used the new table and emptied it.
-    return not (target.has_rows(table) if route.latest_move(table) else target.was_used(table))
+    return not (target.has_rows(table) if direction.latest_move(table) else target.was_used(table))
 
 
-def create_missing(route: Route, waiting: set[str], migrated: Apps) -> list[type[Model]]:
+def create_missing(direction: MoveDirection, waiting: set[str], migrated: Apps) -> list[type[Model]]:
     """Create the tables that the applied migrations, whose models `migrated` has, skipped. Returns their models."""
-    alias = route.target.alias
-    if not waiting or not (absent := waiting - Side(alias).tables):
+    alias = direction.target.alias
+    if not waiting or not (absent := waiting - DatabaseView(alias).tables):
         return []
     unmigrated = MigrationLoader(None).unmigrated_apps  # `migrated` has their models without the relations
     missing = [
@@ -93,7 +97,7 @@ def create_missing(route: Route, waiting: set[str], migrated: Apps) -> list[type
     if missing:
         # A model that was renamed since its last move is on record under its former table.
         current = {model._meta.db_table for model in migrated.get_models(include_auto_created=True)}
-        former = {table for side in route for table in side.records.finished} - current
+        former = {table for database in direction for table in database.records.finished} - current
         with connections[alias].schema_editor() as editor:
             old_tables.free_names(alias, absent | former)
             for model in missing:

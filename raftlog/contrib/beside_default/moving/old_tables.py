@@ -14,7 +14,7 @@ from django.db import connections, transaction
 from django.db.backends.utils import truncate_name
 
 from raftlog.contrib.beside_default.moving import records
-from raftlog.contrib.beside_default.moving.location import Route, Side
+from raftlog.contrib.beside_default.moving.location import DatabaseView, MoveDirection
 from raftlog.contrib.beside_default.moving.records import FINISHED, Record, State
 from raftlog.contrib.beside_default.moving.tables import fetch, quoted
 from raftlog.django_internals.schema import drop_foreign_key, rename_table
@@ -26,12 +26,12 @@ _SQL: Final = load_sql(__name__)
 _REFERENCE: Final = re.compile(r' REFERENCES "([^"]+)" \("[^"]+"\)[A-Z ]* DEFERRABLE INITIALLY DEFERRED')
 
 
-def begin_leaving(route: Route, tables: Collection[str]) -> None:
+def begin_leaving(direction: MoveDirection, tables: Collection[str]) -> None:
     """Rename those of the tables that an interrupted move has not renamed."""
-    source, token = route.source, secrets.token_hex(4)
+    source, token = direction.source, secrets.token_hex(4)
     leaving = []
     for table in sorted(set(tables) - source.records.leaving.keys()):
-        number = route.next_number(table)
+        number = direction.next_number(table)
         attempts = (Record(State.LEAVING, number, f"{suffix}.{token}", table) for suffix in _suffixes())
         leaving.append(next(each for each in attempts if source.retired_name(each) not in source.tables))
     with transaction.atomic(using=source.alias):
@@ -44,7 +44,7 @@ def _suffixes() -> Iterator[str]:
     return (f"moved{number or ''}" for number in count())
 
 
-def cancel_leaving(source: Side, leaving: Collection[Record]) -> None:
+def cancel_leaving(source: DatabaseView, leaving: Collection[Record]) -> None:
     """Give the tables their names again. Their rows must not have arrived."""
     with transaction.atomic(using=source.alias):
         for record in leaving:
@@ -52,7 +52,7 @@ def cancel_leaving(source: Side, leaving: Collection[Record]) -> None:
         records.replace(source.alias, {record.table for record in leaving}, [State.LEAVING])
 
 
-def finish_leaving(source: Side, arrivals: Collection[Record]) -> None:
+def finish_leaving(source: DatabaseView, arrivals: Collection[Record]) -> None:
     """Copy the target's records of finished moves, and detach the old tables from those that stay.
 
     An old row must not keep its owner from being deleted. The migration that removes such a constraint has skipped the
@@ -95,7 +95,7 @@ def _drop_foreign_keys_on_sqlite(alias: str, retired: set[str]) -> None:
 
 def free_names(alias: str, tables: Collection[str]) -> None:
     """Let these tables be created again, although their earlier, renamed tables have kept the names of indexes."""
-    connection, existing = connections[alias], Side(alias).tables
+    connection, existing = connections[alias], DatabaseView(alias).tables
     longest = connection.ops.max_name_length()
     for table in tables:
         for old in _earlier_names(table, existing, longest):

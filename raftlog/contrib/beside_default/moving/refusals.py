@@ -15,7 +15,7 @@ from django.db.models import ForeignKey, Model
 from django.db.models.deletion import DatabaseOnDelete
 
 from raftlog.contrib.beside_default.moving.columns import column_for
-from raftlog.contrib.beside_default.moving.location import Route, Side
+from raftlog.contrib.beside_default.moving.location import DatabaseView, MoveDirection
 from raftlog.contrib.beside_default.moving.rows import TableRows
 from raftlog.contrib.beside_default.moving.tables import differing_columns, fetch, has_rows, is_movable
 from raftlog.django_internals.migrations import database_operations
@@ -31,7 +31,7 @@ _COPY_YOURSELF: Final = "Copy the rows with a script of your own, and name the m
 _UNENFORCED: Final = frozenset(f"models.W0{number}" for number in (27, 36, 38, 39, 44, 47))
 
 
-def of_engines(route: Route) -> Iterator[str]:
+def of_engines(direction: MoveDirection) -> Iterator[str]:
     if (default := connections[DEFAULT_DB_ALIAS]).vendor not in ENGINES:
         yield (
             f"'default' is {default.display_name}, whose counters and rules of comparison raftlog does not know. "
@@ -39,9 +39,9 @@ def of_engines(route: Route) -> Iterator[str]:
         )
 
 
-def of_model(route: Route, model: type[Model]) -> Iterator[str]:
+def of_model(direction: MoveDirection, model: type[Model]) -> Iterator[str]:
     """What the target's engine cannot store or enforce."""
-    source, target = (connections[side.alias] for side in route)
+    source, target = (connections[database.alias] for database in direction)
     if source.vendor == target.vendor:
         return
     label, lacks = model._meta.label, f"{target.display_name} in {target.alias!r}"
@@ -67,21 +67,25 @@ def _is_enforced(constraint: Any, model: type[Model], connection: Any) -> bool:
     return not any(message.id in _UNENFORCED for message in constraint.check(model, connection))
 
 
-def of_columns(route: Route, model: type[Model]) -> Iterator[str]:
+def of_columns(direction: MoveDirection, model: type[Model]) -> Iterator[str]:
     table = model._meta.db_table
-    for side, name in ((route.source, route.source.table_with_rows(table)), (route.target, table)):
-        if name in side.tables and (differing := differing_columns(side.alias, name, model)):
-            fix = "Alter it to match the model" if side is route.source else "Drop it, and run `manage.py migrate`"
+    for database, name in ((direction.source, direction.source.table_with_rows(table)), (direction.target, table)):
+        if name in database.tables and (differing := differing_columns(database.alias, name, model)):
+            fix = (
+                "Alter it to match the model"
+                if database is direction.source
+                else "Drop it, and run `manage.py migrate`"
+            )
             columns = ", ".join(differing)
-            yield f"The table {name} in {side.alias!r} differs from {model._meta.label} in {columns}. {fix}."
+            yield f"The table {name} in {database.alias!r} differs from {model._meta.label} in {columns}. {fix}."
 
 
-def of_dependents(route: Route, tables: Collection[str]) -> Iterator[str]:
+def of_dependents(direction: MoveDirection, tables: Collection[str]) -> Iterator[str]:
     """What stays in the source, and would follow an old table to its new name or fail without it."""
-    alias = route.source.alias
+    alias = direction.source.alias
     if (vendor := connections[alias].vendor) not in ENGINES:
         return
-    old = {name.lower() for table in tables if (name := route.source.table_with_rows(table))}
+    old = {name.lower() for table in tables if (name := direction.source.table_with_rows(table))}
     # E018 makes a model drop its constraint to the other database, in a migration that may not have run yet.
     of_models = {model._meta.db_table for model in apps.get_models(include_auto_created=True) if is_movable(model)}
     found = _dependents_on_sqlite(alias) if vendor == "sqlite" else fetch(alias, _SQL["postgresql_dependents"])
@@ -90,7 +94,7 @@ def of_dependents(route: Route, tables: Collection[str]) -> Iterator[str]:
         if used.lower() in old and own_table.lower() not in old and not is_expected:
             yield (
                 f"The {kind} {name} in {alias!r} uses {used}, which will no longer have the rows. Drop it there, and "
-                f"create it in {route.target.alias!r} if you need it."
+                f"create it in {direction.target.alias!r} if you need it."
             )
 
 
@@ -103,26 +107,26 @@ def _dependents_on_sqlite(alias: str) -> list[tuple[Any, ...]]:
     return [*in_code, *fetch(alias, _SQL["sqlite_foreign_keys"])]
 
 
-def of_cascades(route: Route, replaced: Collection[type[Model]]) -> Iterator[str]:
+def of_cascades(direction: MoveDirection, replaced: Collection[type[Model]]) -> Iterator[str]:
     """Replacing the rows of migrations deletes them, and the database would pass that on to other tables."""
     for model in replaced:
         for relation in model._meta.get_fields(include_hidden=True):
             child: Any = relation.related_model
             is_outside = isinstance(getattr(relation, "on_delete", None), DatabaseOnDelete) and child not in replaced
-            if is_outside and _may_have_rows(route, model) and _may_have_rows(route, child):
+            if is_outside and _may_have_rows(direction, model) and _may_have_rows(direction, child):
                 yield (
                     f"Replacing the rows that migrations have put in {model._meta.label} would change "
                     f"{child._meta.label}, whose on_delete runs in the database. Fill that model in a later release."
                 )
 
 
-def _may_have_rows(route: Route, model: type[Model]) -> bool:
-    target, table = route.target, model._meta.db_table
+def _may_have_rows(direction: MoveDirection, model: type[Model]) -> bool:
+    target, table = direction.target, model._meta.db_table
     with local_reads():
         return (table in target.tables and has_rows(target.alias, table)) or has_code_to_run(target, model)
 
 
-def has_code_to_run(target: Side, model: type[Model]) -> bool:
+def has_code_to_run(target: DatabaseView, model: type[Model]) -> bool:
     """Return whether `migrate` has yet to run a data migration of the model's app, which may do anything."""
     loader = MigrationLoader(connections[target.alias] if target.tables else None)
     return any(
@@ -133,18 +137,18 @@ def has_code_to_run(target: Side, model: type[Model]) -> bool:
     )
 
 
-def of_values(route: Route, model: type[Model]) -> Iterator[str]:
+def of_values(direction: MoveDirection, model: type[Model]) -> Iterator[str]:
     """This reads all rows."""
-    rows = TableRows(model, route.source.alias, route.target.alias)
-    table = route.source.table_with_rows(model._meta.db_table)
+    rows = TableRows(model, direction.source.alias, direction.target.alias)
+    table = direction.source.table_with_rows(model._meta.db_table)
     assert table is not None
-    for text in islice(rows.refused_values(route.source.alias, table), SHOWN_VALUES):
-        yield f"{text}. Correct it in {route.source.alias!r}."
+    for text in islice(rows.refused_values(direction.source.alias, table), SHOWN_VALUES):
+        yield f"{text}. Correct it in {direction.source.alias!r}."
 
 
-def of_keys(route: Route, model: type[Model], moving: Collection[type[Model]]) -> Iterator[str]:
+def of_keys(direction: MoveDirection, model: type[Model], moving: Collection[type[Model]]) -> Iterator[str]:
     """A key across the databases has no constraint, so its row may be gone when the move restores the constraint."""
-    source, target = route
+    source, target = direction
     rows, table = TableRows(model, source.alias, target.alias), source.table_with_rows(model._meta.db_table)
     assert table is not None
     there = target.tables - {each._meta.db_table for each in moving}

@@ -11,7 +11,7 @@ from typing import Any, Final, Self
 from django.db import connections
 from django.db.models import Model, UniqueConstraint
 
-from raftlog.contrib.beside_default.moving.location import Route
+from raftlog.contrib.beside_default.moving.location import MoveDirection
 from raftlog.contrib.beside_default.moving.refusals import has_code_to_run
 from raftlog.contrib.beside_default.moving.tables import fetch, quoted
 from raftlog.sql.files import load_sql
@@ -53,24 +53,24 @@ class Rules:
         return cls(unique=unique, checks=_declared(model), triggers=set())
 
 
-def missing(route: Route, model: type[Model]) -> Iterator[str]:
+def missing(direction: MoveDirection, model: type[Model]) -> Iterator[str]:
     """The new table must exist."""
-    return _compare(route, model, Rules.of_table(route.target.alias, model._meta.db_table, model))
+    return _compare(direction, model, Rules.of_table(direction.target.alias, model._meta.db_table, model))
 
 
-def missing_after_migrate(route: Route, model: type[Model]) -> Iterator[str]:
+def missing_after_migrate(direction: MoveDirection, model: type[Model]) -> Iterator[str]:
     """Foresee what missing() will find. Nothing can be foreseen if a data migration has yet to run."""
-    if model._meta.db_table in route.target.tables:
-        found = missing(route, model)
+    if model._meta.db_table in direction.target.tables:
+        found = missing(direction, model)
     else:
-        found = _compare(route, model, Rules.of_model(model))
-    if (reasons := list(found)) and not has_code_to_run(route.target, model):
+        found = _compare(direction, model, Rules.of_model(model))
+    if (reasons := list(found)) and not has_code_to_run(direction.target, model):
         yield from reasons
 
 
-def _compare(route: Route, model: type[Model], new: Rules) -> Iterator[str]:
-    source, target, table = route.source.alias, route.target.alias, model._meta.db_table
-    old = Rules.of_table(source, route.source.table_with_rows(table) or table, model)
+def _compare(direction: MoveDirection, model: type[Model], new: Rules) -> Iterator[str]:
+    source, target, table = direction.source.alias, direction.target.alias, model._meta.db_table
+    old = Rules.of_table(source, direction.source.table_with_rows(table) or table, model)
     create = f"Create it there after `migrate`, or drop it in {source!r}"
     for name, columns in old.unique.items():
         if name not in new.unique and not (columns and columns in new.unique.values()):

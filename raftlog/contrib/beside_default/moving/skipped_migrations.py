@@ -17,21 +17,21 @@ from django.db.migrations.operations.fields import FieldOperation
 from django.db.migrations.recorder import MigrationRecorder
 from django.db.models import Model
 
-from raftlog.contrib.beside_default.moving.location import Route
+from raftlog.contrib.beside_default.moving.location import MoveDirection
 from raftlog.contrib.beside_default.moving.tables import is_movable
 from raftlog.django_internals.migrations import database_operations
 from raftlog.utils.staleness import local_reads
 
 
-def refuse_skipped_changes(route: Route, plan: list[tuple[Migration, bool]], migrated: Apps) -> None:
+def refuse_skipped_changes(direction: MoveDirection, plan: list[tuple[Migration, bool]], migrated: Apps) -> None:
     """Call this before a database is migrated, with its plan and the models that it has so far. Raises CommandError."""
-    source = route.source
+    source = direction.source
     tables = source.tables if plan else set()
     old = defaultdict(list)
     for model in migrated.get_models():
         if is_movable(model) and model._meta.db_table in tables:
             old[model._meta.app_label].append(model)
-    has_unmoved_rows = cache(partial(_has_unmoved_rows, route))
+    has_unmoved_rows = cache(partial(_has_unmoved_rows, direction))
     applied = cache(partial(_applied_migrations, source.alias))
     for migration, is_backwards in plan:
         of_app = [] if is_backwards else old[migration.app_label]
@@ -40,7 +40,7 @@ def refuse_skipped_changes(route: Route, plan: list[tuple[Migration, bool]], mig
                 if has_unmoved_rows(model._meta.db_table) and (migration.app_label, migration.name) not in applied():
                     raise CommandError(
                         f"{migration} would miss the rows of {model._meta.label}, which have not been moved from "
-                        f"{source.alias!r} to {route.target.alias!r}. Apply that migration in an earlier release, "
+                        f"{source.alias!r} to {direction.target.alias!r}. Apply that migration in an earlier release, "
                         "before the model's database changes, or in a later one, after `manage.py raft move`."
                     )
 
@@ -78,8 +78,8 @@ def _keeps_column(operation: FieldOperation, model: type[Model]) -> bool:
     return field.many_to_many or field.column in {each.column for each in model._meta.local_fields}
 
 
-def _has_unmoved_rows(route: Route, table: str) -> bool:
-    return route.holder_of(table) is route.source and route.source.has_rows(table)
+def _has_unmoved_rows(direction: MoveDirection, table: str) -> bool:
+    return direction.database_with_rows(table) is direction.source and direction.source.has_rows(table)
 
 
 def _applied_migrations(alias: str) -> Container[tuple[str, str]]:

@@ -31,7 +31,7 @@ from rich.table import Table
 
 from raftlog.client.routing import routing_only
 from raftlog.conf import Settings, current_settings
-from raftlog.contrib.beside_default.moving.location import LocalCopy, Route
+from raftlog.contrib.beside_default.moving.location import LocalCopy, MoveDirection
 from raftlog.contrib.beside_default.moving.move import create_new_tables, move_tables, resume_interrupted
 from raftlog.contrib.beside_default.moving.new_tables import describe_skipped_sql
 from raftlog.contrib.beside_default.moving.plan import (
@@ -91,12 +91,12 @@ def run(options: dict[str, Any], output: Output) -> None:
 
 
 def try_out(settings: Settings, options: dict[str, Any], output: Output) -> None:
-    routes = {alias: Route.to(alias, LocalCopy) for alias in (settings.database, DEFAULT_DB_ALIAS)}
-    models = {alias: found for alias, route in routes.items() if (found := models_to_move(route))}
+    directions = {alias: MoveDirection.to(alias, LocalCopy) for alias in (settings.database, DEFAULT_DB_ALIAS)}
+    models = {alias: found for alias, direction in directions.items() if (found := models_to_move(direction))}
     for alias in models:
-        refuse_skipped_migrations(routes[alias])
+        refuse_skipped_migrations(directions[alias])
     kept = find_kept(options["keep"], models)
-    plans = [plan_move(routes[alias], found, kept) for alias, found in models.items()]
+    plans = [plan_move(directions[alias], found, kept) for alias, found in models.items()]
     show_or_refuse(settings, plans, output, is_dry_run=True)
     output.line("Nothing prevents this move." if plans else NOTHING_TO_MOVE)
     output.result({"models": {each.model._meta.label: describe(plan, each) for plan in plans for each in plan.moves}})
@@ -108,7 +108,7 @@ def move(settings: Settings, options: dict[str, Any], output: Output) -> None:
     for alias, tables in resumed.items():
         output.line(f"Finished the interrupted move of {', '.join(tables)} to {alias!r}.")
     aliases = (settings.database, DEFAULT_DB_ALIAS)
-    models = {alias: found for alias in aliases if (found := models_to_move(Route.to(alias)))}
+    models = {alias: found for alias in aliases if (found := models_to_move(MoveDirection.to(alias)))}
     kept = find_kept(options["keep"], models)
     if not models:
         output.line("Nothing else is to be moved." if resumed else NOTHING_TO_MOVE)
@@ -117,10 +117,10 @@ def move(settings: Settings, options: dict[str, Any], output: Output) -> None:
         return
     refuse_unapplied(aliases)
     for alias, found in models.items():
-        route = Route.to(alias)
-        if note := describe_skipped_sql(alias, create_new_tables(route, found)):
+        direction = MoveDirection.to(alias)
+        if note := describe_skipped_sql(alias, create_new_tables(direction, found)):
             output.note(note)
-    show_or_refuse(settings, [plan_move(Route.to(alias), models[alias], kept) for alias in models], output)
+    show_or_refuse(settings, [plan_move(MoveDirection.to(alias), models[alias], kept) for alias in models], output)
     confirm(output, "Move these models, and rename their old tables?", options)
 
     results: dict[TableMove, str | None] = {}
@@ -157,20 +157,20 @@ def refuse_unapplied(aliases: Collection[str]) -> None:
             raise CommandError(f"{plan[0][0]} has not been applied to {alias!r}. Run `manage.py migrate` first.")
 
 
-def refuse_skipped_migrations(route: Route) -> None:
+def refuse_skipped_migrations(direction: MoveDirection) -> None:
     """Raise what `migrate` would."""
-    executor = MigrationExecutor(connections[route.source.alias])
+    executor = MigrationExecutor(connections[direction.source.alias])
     loader = executor.loader
     applied = [key for key in loader.applied_migrations if key in loader.graph.nodes]
     with routing_only():
         refuse_skipped_changes(
-            route, executor.migration_plan(loader.graph.leaf_nodes()), loader.project_state(applied).apps
+            direction, executor.migration_plan(loader.graph.leaf_nodes()), loader.project_state(applied).apps
         )
 
 
 def show_or_refuse(settings: Settings, plans: list[Plan], output: Output, *, is_dry_run: bool = False) -> None:
     reasons = [reason for plan in plans for reason in reasons_against(plan, is_dry_run=is_dry_run)]
-    if any(plan.route.target.alias == DEFAULT_DB_ALIAS and plan.copied() for plan in plans):
+    if any(plan.direction.target.alias == DEFAULT_DB_ALIAS and plan.copied() for plan in plans):
         reasons += reasons_against_returning(settings)
     if reasons:
         raise CommandError("\n".join(["No rows were moved:", *reasons]))
@@ -180,11 +180,11 @@ def show_or_refuse(settings: Settings, plans: list[Plan], output: Output, *, is_
 
 def render_plan(plan: Plan) -> Table:
     rows = [[each.model._meta.label, each.old_rows, each.new_rows, describe(plan, each)["plan"]] for each in plan.moves]
-    return table(["model", *(f"rows in {side.alias}" for side in plan.route), "plan"], rows)
+    return table(["model", *(f"rows in {database.alias}" for database in plan.direction), "plan"], rows)
 
 
 def describe(plan: Plan, move: TableMove) -> dict[str, Any]:
-    target = plan.route.target
+    target = plan.direction.target
     if move.action is Action.KEEP:
         text = "copy nothing"
     elif move.new_rows:
