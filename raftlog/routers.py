@@ -18,6 +18,7 @@ from raftlog.conf import current_settings
 from raftlog.conf.locations import is_installed
 from raftlog.contrib.beside_default.migrating import former_models
 from raftlog.contrib.beside_default.moving.guard import refuse_unmoved
+from raftlog.contrib.beside_default.moving.returning import alias_with_rows
 from raftlog.contrib.beside_default.relations import keys_between, may_cross
 from raftlog.models import ReplicatedModel
 
@@ -69,6 +70,8 @@ class ReplicatedRouter:
         If an app has both replicated and local models, give the operation `hints={"model_name": …}` or
         `hints={"replicated": True}`. An operation on a model that you have since deleted runs where its table is.
         """
+        if model_name and alias_with_rows(f"{app_label}.{model_name.lower()}"):
+            return False
         wanted = self._belongs(app_label, model_name or hints.get("model_name"), hints.get("replicated"))
         if wanted is None:
             return None
@@ -78,6 +81,8 @@ class ReplicatedRouter:
         return in_alias if wanted else (False if in_alias else None)
 
     def _route(self, model: type[models.Model], hints: dict[str, Any], ask_routers: Callable[..., str]) -> str | None:
+        if alias := alias_with_rows(f"{model._meta.app_label}.{model._meta.model_name}"):
+            return alias
         refuse_unmoved(model, self.is_replicated)
         if self.is_replicated(model):
             return current_settings().database

@@ -35,21 +35,36 @@ def refuse_unmoved(model: type[Model], is_replicated: IsReplicated) -> None:
     replicated = current_settings().database
     if not is_current or replicated == DEFAULT_DB_ALIAS or IS_WINDOWS:
         return
-    if is_replicated(model):
-        direction = MoveDirection.to(replicated)
-    else:
-        direction = MoveDirection.to(DEFAULT_DB_ALIAS, LocalCopy)
+    direction = _direction_to(replicated if is_replicated(model) else DEFAULT_DB_ALIAS)
     try:
         waiting = _waiting_tables(model, direction, is_replicated)
     except SynchronousOnlyOperation:  # the query itself runs in a thread, and asks the router again
         return
     if waiting:
-        raise NotMoved(
-            f"The router sends {model._meta.label} to {direction.target.alias!r}, but the rows of {waiting[0]} have "
-            f"not been moved there from {direction.source.alias!r}. Run `manage.py raft move`."
-        )
+        raise NotMoved(_describe(model, waiting[0], direction))
     if waiting is not None:
         _usable.add(model)
+
+
+def _direction_to(alias: str) -> MoveDirection:
+    """Return the direction to this alias. A local model must not need a leader."""
+    return MoveDirection.to(alias, LocalCopy if alias == DEFAULT_DB_ALIAS else DatabaseView)
+
+
+def _describe(model: type[Model], table: str, direction: MoveDirection) -> str:
+    source, target = direction
+    routing = f"The router sends {model._meta.label} to {target.alias!r}"
+    latest = target.records.finished.get(table)
+    if latest is not None and latest.has_arrived_in(source.alias):
+        return (
+            f"{routing}, but {table} has been moved from there to {source.alias!r}. If this process has the release "
+            "from before that move, restart it with the new release, which the nodes need too. Only if you want to "
+            "move the rows back, run `manage.py raft move`."
+        )
+    return (
+        f"{routing}, but the rows of {table} have not been moved there from {source.alias!r}. Run "
+        "`manage.py raft move`."
+    )
 
 
 @async_unsafe

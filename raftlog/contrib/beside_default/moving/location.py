@@ -37,7 +37,12 @@ class DatabaseView:
 
     @cached_property
     def _contents(self) -> tuple[Records, set[str]]:
-        """The records come first. If a move commits in between, whatever is concluded from them has then lapsed."""
+        """Read the move records, and then the table names.
+
+        The order matters. Suppose that move 1 finishes between the two reads, and `migrate` then marks the table as
+        waiting. With the old records, the mark gets number 1 and is ignored, because that move has finished. In the
+        other order it would get number 2, and the filled table would wait for a move again.
+        """
         if not _exists(self.alias):
             return Records(), set()
         return records.read(self.alias), set(connections[self.alias].introspection.table_names())
@@ -88,7 +93,7 @@ class LocalCopy(DatabaseView):
 
     @cached_property
     def _contents(self) -> tuple[Records, set[str]]:
-        """Use a separate connection, which creates no file and leaves the caller's transaction as it is."""
+        """Read both over a separate connection, which creates no file and leaves the caller's transaction as it is."""
         administration = administration_of(connections[self.alias])
         try:
             with administration.querying(connect_timeout=CONNECT_TIMEOUT) as query:

@@ -17,6 +17,7 @@ from raftlog.client.routing import routing_only
 from raftlog.conf import current_settings
 from raftlog.contrib.beside_default.moving import new_tables
 from raftlog.contrib.beside_default.moving.location import LocalCopy, MoveDirection
+from raftlog.contrib.beside_default.moving.returning import following_rows, returning_models
 from raftlog.contrib.beside_default.moving.skipped_migrations import refuse_skipped_changes
 from raftlog.contrib.beside_default.moving.tables import labels_of
 from raftlog.django_internals.handlers import wrapping_queries
@@ -27,7 +28,10 @@ from raftlog.sql.writes import may_write
 
 @contextmanager
 def around_migrate() -> Iterator[None]:
-    """The receivers of post_migrate are inside the block, so their rows count as those of migrations."""
+    """Surround `migrate` for one database, and prepare the moves that its router calls for.
+
+    The receivers of post_migrate are inside the block, so their rows count as those of migrations.
+    """
     with routing_only(), ExitStack() as stack:
 
         def begin(*, sender: Any, using: str, apps: Apps, plan: list[tuple[Migration, bool]], **kwargs: Any) -> None:
@@ -52,7 +56,10 @@ def around_migrate() -> Iterator[None]:
 
 @contextmanager
 def _seeding_once_written(alias: str) -> Iterator[None]:
-    """A receiver of post_migrate may write to `alias` in the run for `default`, which otherwise needs no leader."""
+    """Count the writes to `alias` as those of migrations, from the first one on.
+
+    A receiver of post_migrate may write there in the run for `default`, which otherwise needs no leader.
+    """
     has_written = False
 
     def begin_at_write(execute: Callable[..., Any], sql: Any, *arguments: Any) -> Any:
@@ -69,7 +76,10 @@ def _seeding_once_written(alias: str) -> Iterator[None]:
 
 
 def _with_old_table(direction: MoveDirection, plan: list[tuple[Migration, bool]]) -> list[type[Model]]:
-    """Only a new table needs the source, because it would be served without its old rows. Raises CommandError."""
+    """Return the models whose rows are still in the source.
+
+    If the source is down, raise CommandError only for a migration that creates a table, which would be served empty.
+    """
     try:
         return direction.left_behind()
     except OperationalError as error:
@@ -94,16 +104,32 @@ def _creates_table(migration: Migration, alias: str) -> bool:
 def _preparing(
     direction: MoveDirection, old: list[type[Model]], migrated: Apps, stream: TextIO | None
 ) -> Iterator[None]:
+    """Surround a run of `migrate`, which marks and creates the new tables of the models that have an old one."""
     alias = direction.target.alias
-    with new_tables.seeding(direction, old) as waiting:
-        created = new_tables.create_missing(direction, waiting, migrated)
-        _notify(stream, new_tables.describe_skipped_sql(alias, created))
-        yield
-    _notify(stream, _reminder(direction.refreshed(), old))
+    # On a new database, the migrations create every table, and no process can be using it yet.
+    existing = {model._meta.label_lower for model in migrated.get_models(include_auto_created=True)}
+    returning = [model for model in returning_models(direction) if model._meta.label_lower in existing] if old else []
+    arriving = [model for model in old if model not in returning]
+    with new_tables.seeding(direction, arriving) as waiting:
+        absent = waiting - {model._meta.db_table for model in returning}
+        _notify(stream, new_tables.describe_skipped_sql(alias, new_tables.create_missing(direction, absent, migrated)))
+        with following_rows(direction, returning):
+            yield
+    _notify(stream, _reminder(direction.refreshed(), arriving))
+    if returning:
+        _notify(
+            stream,
+            f"The router sends these models to {alias!r}, but they have been moved from there to "
+            f"{direction.source.alias!r}: {labels_of(returning)}. If this is the release from before that move, deploy "
+            "the new one. To move them back, run `manage.py raft move`.",
+        )
 
 
 def _reminder(direction: MoveDirection, old: list[type[Model]]) -> str:
-    """Old rows count even if the project has written to the new table, because nothing shows that it copied them."""
+    """Return the sentence that names the models whose rows remain to be moved, or "".
+
+    Old rows count even if the project has written to the new table, because nothing shows that it copied them.
+    """
     waiting = direction.target.records.waiting if old else {}
     found = [
         model for model in old if model._meta.db_table in waiting or direction.source.has_rows(model._meta.db_table)

@@ -10,7 +10,7 @@ After an interruption, the records tell which steps remain.
 from collections.abc import Callable, Collection
 from typing import Final
 
-from django.apps import apps
+from django.apps.registry import Apps
 from django.core.management.base import CommandError
 from django.db import DEFAULT_DB_ALIAS, IntegrityError, connections, transaction
 from django.db.models import Model
@@ -63,13 +63,13 @@ def _arrivals(direction: MoveDirection) -> dict[str, Record]:
     }
 
 
-def create_new_tables(direction: MoveDirection, models: list[type[Model]]) -> list[type[Model]]:
-    """Do what `migrate` would, because a model changes its database without a migration. Returns the created models."""
+def create_new_tables(direction: MoveDirection, models: list[type[Model]], migrated: Apps) -> list[type[Model]]:
+    """Create the models' missing new tables, in the form that `migrated` has. Returns the created models."""
     absent = [model for model in models if model._meta.db_table not in direction.target.tables]
     if not absent:
         return []
     with new_tables.seeding(direction, absent) as waiting:
-        return new_tables.create_missing(direction, waiting, apps)
+        return new_tables.create_missing(direction, waiting, migrated)
 
 
 def move_tables(
@@ -94,7 +94,10 @@ def move_tables(
 def _fill_new_tables(
     direction: MoveDirection, models: list[type[Model]], kept: Collection[type[Model]], on_progress: OnProgress
 ) -> tuple[list[TableMove], list[Record]]:
-    """Nothing may have asked `direction.target` yet, because its tables are not locked."""
+    """Copy and verify the rows in one transaction on the target.
+
+    Pass a new `direction.target`: it caches what it reads, and must first read after the tables are locked.
+    """
     alias = direction.target.alias
     with transaction.atomic(using=alias), connections[alias].cursor() as cursor:
         for model in models:

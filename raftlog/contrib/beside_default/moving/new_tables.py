@@ -105,6 +105,22 @@ def create_missing(direction: MoveDirection, waiting: set[str], migrated: Apps) 
     return missing
 
 
+def drop_unused(alias: str, created: list[type[Model]]) -> None:
+    """Undo create_missing() for a move that was not confirmed."""
+    if not created:
+        return
+    tables = {model._meta.db_table for model in apps.get_models(include_auto_created=True) if _owner(model) in created}
+    with connections[alias].schema_editor() as editor:
+        for model in created:
+            editor.delete_model(model)
+    records.replace(alias, tables, [State.WAITING])
+
+
+def _owner(model: type[Model]) -> type[Model]:
+    owner = model._meta.auto_created  # of a many-to-many table
+    return owner if isinstance(owner, type) else model
+
+
 def describe_skipped_sql(alias: str, created: list[type[Model]]) -> str:
     """Name the applied migrations whose RunSQL the created tables may lack, or return ""."""
     if not created:

@@ -22,10 +22,13 @@ from collections.abc import Collection
 from io import StringIO
 from typing import Any
 
+from django.apps import apps
+from django.apps.registry import Apps
 from django.core.management import call_command
 from django.core.management.base import CommandError, CommandParser
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.migrations.executor import MigrationExecutor
+from django.db.migrations.loader import MigrationLoader
 from django.db.models import Model
 from rich.table import Table
 
@@ -33,7 +36,7 @@ from raftlog.client.routing import routing_only
 from raftlog.conf import Settings, current_settings
 from raftlog.contrib.beside_default.moving.location import LocalCopy, MoveDirection
 from raftlog.contrib.beside_default.moving.move import create_new_tables, move_tables, resume_interrupted
-from raftlog.contrib.beside_default.moving.new_tables import describe_skipped_sql
+from raftlog.contrib.beside_default.moving.new_tables import describe_skipped_sql, drop_unused
 from raftlog.contrib.beside_default.moving.plan import (
     Action,
     Plan,
@@ -42,6 +45,7 @@ from raftlog.contrib.beside_default.moving.plan import (
     plan_move,
     reasons_against,
 )
+from raftlog.contrib.beside_default.moving.returning import returning_models
 from raftlog.contrib.beside_default.moving.shared_default import reasons_against_returning
 from raftlog.contrib.beside_default.moving.skipped_migrations import refuse_skipped_changes
 from raftlog.contrib.beside_default.moving.tables import labels_of
@@ -115,13 +119,22 @@ def move(settings: Settings, options: dict[str, Any], output: Output) -> None:
         output.result({"models": {}})
         remind_of_backups(settings, list(resumed), output)
         return
-    refuse_unapplied(aliases)
-    for alias, found in models.items():
-        direction = MoveDirection.to(alias)
-        if note := describe_skipped_sql(alias, create_new_tables(direction, found)):
+    directions = [MoveDirection.to(alias) for alias in models]
+    if reason := describe_unapplied(aliases):
+        for direction in directions:  # the migration may need these tables, which `migrate` does not create
+            create_new_tables(direction, returning_models(direction), applied_models(direction.target.alias))
+        raise CommandError(reason)
+    created = {each.target.alias: create_new_tables(each, models[each.target.alias], apps) for each in directions}
+    for alias, found in created.items():
+        if note := describe_skipped_sql(alias, found):
             output.note(note)
     show_or_refuse(settings, [plan_move(MoveDirection.to(alias), models[alias], kept) for alias in models], output)
-    confirm(output, "Move these models, and rename their old tables?", options)
+    try:
+        confirm(output, "Move these models, and rename their old tables?", options)
+    except CommandError, KeyboardInterrupt:  # this may be the earlier release, whose processes would use the tables
+        for alias, found in created.items():
+            drop_unused(alias, found)
+        raise
 
     results: dict[TableMove, str | None] = {}
     for alias, found in models.items():
@@ -150,22 +163,28 @@ def find_kept(labels: list[str], models: Models) -> set[type[Model]]:
     return {by_label[label.lower()] for label in named}
 
 
-def refuse_unapplied(aliases: Collection[str]) -> None:
+def describe_unapplied(aliases: Collection[str]) -> str:
+    """Name the first migration that one of these databases lacks, or return ""."""
     for alias in aliases:
         executor = MigrationExecutor(connections[alias])
         if plan := executor.migration_plan(executor.loader.graph.leaf_nodes()):
-            raise CommandError(f"{plan[0][0]} has not been applied to {alias!r}. Run `manage.py migrate` first.")
+            return f"{plan[0][0]} has not been applied to {alias!r}. Run `manage.py migrate` first."
+    return ""
+
+
+def applied_models(alias: str) -> Apps:
+    """Return the models as the database's applied migrations have left them."""
+    loader = MigrationLoader(connections[alias])
+    return loader.project_state([key for key in loader.applied_migrations if key in loader.graph.nodes]).apps
 
 
 def refuse_skipped_migrations(direction: MoveDirection) -> None:
     """Raise what `migrate` would."""
-    executor = MigrationExecutor(connections[direction.source.alias])
-    loader = executor.loader
-    applied = [key for key in loader.applied_migrations if key in loader.graph.nodes]
+    alias = direction.source.alias
+    executor = MigrationExecutor(connections[alias])
+    plan = executor.migration_plan(executor.loader.graph.leaf_nodes())
     with routing_only():
-        refuse_skipped_changes(
-            direction, executor.migration_plan(loader.graph.leaf_nodes()), loader.project_state(applied).apps
-        )
+        refuse_skipped_changes(direction, plan, applied_models(alias))
 
 
 def show_or_refuse(settings: Settings, plans: list[Plan], output: Output, *, is_dry_run: bool = False) -> None:
@@ -206,3 +225,7 @@ def report(moved: dict[TableMove, str | None], output: Output) -> None:
         table(["model", "rows copied", "old table"], [[label, *each.values()] for label, each in results.items()])
     )
     output.line("The models are now served from their new tables. Drop the old ones once you no longer need them.")
+    output.line(
+        "Start the site with the new release on every host. The nodes need it too, because they run the commands. "
+        "Each follows its web server, and `manage.py raft status` names any that you must restart."
+    )

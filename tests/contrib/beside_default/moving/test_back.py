@@ -54,7 +54,7 @@ def in_default(project, sql):
 
 
 def refuses_queries(project):
-    return "Run `manage.py raft move`" in project.run("Key.objects.count()", code=1)
+    return "run `manage.py raft move`" in project.run("Key.objects.count()", code=1).lower()
 
 
 def test_a_model_moves_back_there_and_back_again_and_the_project_removes_raftlog(project):
@@ -62,7 +62,7 @@ def test_a_model_moves_back_there_and_back_again_and_the_project_removes_raftlog
     for labels in ((), ("shop",), ()):
         project.replicate(*labels)
         assert refuses_queries(project)
-        assert "where they are no longer read: shop.Key" in project.manage("migrate")
+        assert "shop.Key. If this is the release from before that move" in project.manage("migrate")
         assert refuses_queries(project)
         project.manage(*MOVE)
         names.append(f"x{len(names)}")
