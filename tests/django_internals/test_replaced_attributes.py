@@ -29,6 +29,8 @@ CORE = {
 BESIDE_DEFAULT = {
     "django.contrib.admin.filters.RelatedOnlyFieldListFilter.field_choices",
     "django.contrib.admin.options.ModelAdmin.changeform_view",
+    "django.contrib.admin.options.ModelAdmin.changelist_view",
+    "django.contrib.admin.options.ModelAdmin.delete_view",
     "django.contrib.admin.options.ModelAdmin.response_action",
     "django.contrib.admin.views.main.ChangeList.apply_select_related",
     "django.contrib.admin.views.main.ChangeList.get_ordering_field",

@@ -90,3 +90,58 @@ add_shelf()
 assert (counts(), seen) == ([1, 0, 1], [[False, False]])
 """
     run(tmp_path, program)
+
+
+@pytest.mark.parametrize("is_atomic", [False, True], ids=["plain", "ATOMIC_REQUESTS"])
+def test_each_form_of_a_local_model_may_write_a_replicated_row(tmp_path, is_atomic):
+    program = f"""
+from django.db.models.signals import post_delete
+
+def on_change(instance, **kwargs):
+    Book.objects.create()
+    if instance.note == "fails":
+        raise KeyError
+
+admin.site.register(Visit, fields=["shelf", "note"], list_display=["id", "note"], list_editable=["note"])
+import importlib, urls
+from django.urls import clear_url_caches
+importlib.reload(urls), clear_url_caches()
+shelf = Shelf.objects.create()
+Visit.objects.bulk_create([Visit(pk=1, shelf=shelf), Visit(pk=2, shelf=shelf, note="fails")])
+post_save.connect(on_change, Visit), post_delete.connect(on_change, Visit)
+connections.settings["default"]["ATOMIC_REQUESTS"] = {is_atomic}
+
+def forms(pk, note):
+    yield "add/", {{"shelf": shelf.pk, "note": note}}
+    yield "1/change/", {{"shelf": shelf.pk, "note": note}}
+    yield "", {{"form-TOTAL_FORMS": 1, "form-INITIAL_FORMS": 1, "form-0-id": 1, "form-0-note": note[:5], "_save": ""}}
+    yield f"{{pk}}/delete/", {{"post": "yes"}}
+
+for path, data in forms(2, "fails"):
+    with pytest.raises(KeyError):
+        client.post("/shop/visit/" + path, data)
+assert counts() == [1, 0, 2]
+for path, data in forms(1, "is saved"):
+    assert client.post("/shop/visit/" + path, data).status_code == 302
+assert counts() == [1, 4, 2]
+"""
+    run(tmp_path, program)
+
+
+def test_the_removal_of_an_expired_cache_key_need_not_be_rolled_back(tmp_path):
+    program = """
+from django.core.cache.backends.db import DatabaseCache
+from django.db import router
+from raftlog.contrib.beside_default.django_internals.atomic_blocks import request_block
+
+router.routers[0].app_labels = {"django_cache"}
+manage("createcachetable", "cached", "--database", "replicated")
+cache = DatabaseCache("cached", {})
+cache.set("percent", 20, -5)
+with request_block("default"), request_block("replicated"):
+    with pytest.raises(KeyError), transaction.atomic():
+        raise KeyError(cache.get("percent"))
+    Book.objects.create()
+assert counts() == [0, 1, 0]
+"""
+    run(tmp_path, program)

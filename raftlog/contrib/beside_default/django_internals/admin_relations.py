@@ -1,7 +1,7 @@
-"""Keeps the admin from joining two databases by itself, and runs code around its change forms."""
+"""Keeps the admin from joining two databases by itself, and runs code around its forms."""
 
 from collections.abc import Callable
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, nullcontext
 from functools import wraps
 from typing import Any
 
@@ -14,11 +14,12 @@ from django.http import HttpRequest
 from raftlog.utils.upstream import require
 
 require(ChangeList, "apply_select_related", "get_ordering_field")
-require(ModelAdmin, "changeform_view")
+require(ModelAdmin, "changeform_view", "changelist_view", "delete_view")
 require(Query, "select_related")
 require(RelatedOnlyFieldListFilter, "field_choices", "field_admin_ordering", "field_path")
 
 type AreApart = Callable[[type[Model], type[Model]], bool]
+type Manager = Callable[[type[Model], HttpRequest], AbstractContextManager[None]]
 
 
 def avoid_joins(are_apart: AreApart) -> None:
@@ -28,16 +29,24 @@ def avoid_joins(are_apart: AreApart) -> None:
     _fetch_keys_of_filter(are_apart)
 
 
-def surround_change_forms(manager: Callable[[type[Model], HttpRequest], AbstractContextManager[None]]) -> None:
-    """Call this once."""
-    view = ModelAdmin.changeform_view
+def surround_forms(manager: Manager) -> None:
+    """Surround the views in which the admin saves a form in a transaction of its own. Call this once."""
+    ModelAdmin.changeform_view = _surrounded(ModelAdmin.changeform_view, manager)  # type: ignore[method-assign]
+    ModelAdmin.delete_view = _surrounded(ModelAdmin.delete_view, manager)  # type: ignore[method-assign]
 
+    def for_edits_only(model: type[Model], request: HttpRequest) -> AbstractContextManager[None]:
+        return manager(model, request) if "_save" in request.POST else nullcontext()  # an action is not atomic
+
+    ModelAdmin.changelist_view = _surrounded(ModelAdmin.changelist_view, for_edits_only)  # type: ignore[method-assign]
+
+
+def _surrounded(view: Callable[..., Any], manager: Manager) -> Any:
     @wraps(view)
     def view_inside_manager(admin: Any, request: HttpRequest, *args: Any, **kwargs: Any) -> Any:
         with manager(admin.model, request):
             return view(admin, request, *args, **kwargs)
 
-    ModelAdmin.changeform_view = view_inside_manager  # type: ignore[method-assign,assignment]
+    return view_inside_manager
 
 
 def _select_within_database(are_apart: AreApart) -> None:

@@ -1,7 +1,8 @@
-"""Saves a change form of the admin together with what it writes to the other database, such as its inlines.
+"""Saves a form of the admin together with what it writes to the other database, in its inlines or in save().
 
-The admin opens a transaction only on the database of the form's own model. The replicated database commits first,
-because its commit is the one that a conflict or a failover can fail.
+The forms are those that add, change or delete an object, and the edits in a list. The admin opens a transaction only
+on the database of the form's own model. The replicated database commits first, because its commit is the one that
+a conflict or a failover can fail.
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -9,7 +10,7 @@ from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
 from typing import Any, Final
 
-from django.db import DEFAULT_DB_ALIAS, connections, transaction
+from django.db import DEFAULT_DB_ALIAS, connections, router, transaction
 from django.db.models import ForeignObjectRel, Model
 lazy from django.http import HttpRequest
 
@@ -25,10 +26,13 @@ _after_form: Final[ContextVar[ExitStack | None]] = ContextVar("raftlog_change_fo
 
 @contextmanager
 def change_form(model: type[Model], request: HttpRequest) -> Iterator[None]:
-    """A replicated model's form begins on `default` only once it is about to write there, so it survives an outage."""
+    """Give a submitted form a transaction on each database that it writes to.
+
+    A replicated model's form begins on `default` only once it is about to write there, so it survives an outage.
+    """
     default = connections[DEFAULT_DB_ALIAS]
     with ExitStack() as stack:
-        if request.method == "POST" and _may_have_inlines_elsewhere(model):
+        if request.method == "POST" and (_is_in_default(model) or _may_have_inlines_elsewhere(model)):
             if is_replicated(model) and not default.in_atomic_block:
                 local = stack.enter_context(ExitStack())
                 stack.enter_context(_after_form.set(local))
@@ -63,6 +67,10 @@ def _begin_on_default() -> None:
     """A block that the project has opened there is its own decision."""
     if (stack := _after_form.get()) is not None and not connections[DEFAULT_DB_ALIAS].in_atomic_block:
         stack.enter_context(transaction.atomic(using=DEFAULT_DB_ALIAS))
+
+
+def _is_in_default(model: type[Model]) -> bool:
+    return not is_replicated(model) and router.db_for_write(model) == DEFAULT_DB_ALIAS
 
 
 def _may_have_inlines_elsewhere(model: type[Model]) -> bool:

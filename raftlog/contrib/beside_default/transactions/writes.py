@@ -73,7 +73,9 @@ def guard_unseen_write(connection: Any) -> None:
 
 
 def _add_to_request(connection: Any) -> None:
-    if commits_manually(connections[DEFAULT_DB_ALIAS]) and not _is_bookkeeping():  # its rollback() cannot be seen
+    if _is_bookkeeping():  # it need not be rolled back
+        return
+    if commits_manually(connections[DEFAULT_DB_ALIAS]):  # its rollback() cannot be seen
         raise InsideTransaction(
             f"autocommit is off on 'default', whose rollback would not cover this write to {connection.alias!r}. "
             f"Put it in atomic(using={connection.alias!r})"
