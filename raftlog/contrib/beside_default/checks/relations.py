@@ -10,6 +10,7 @@ from django.db import models, router
 from raftlog.client.routing import is_replicated
 from raftlog.conf.locations import is_installed
 from raftlog.contrib.beside_default.relations import may_cross
+from raftlog.contrib.beside_default.whole_database import WHOLE_DATABASE
 
 
 def find_crossing(alias: str) -> Iterator[tuple[str, str, str]]:
@@ -84,7 +85,25 @@ def _hint(relations: list[Any]) -> str:
     if own:
         sentences.append(_advise_same_database(relations, own))
         sentences.extend(_advise_changes(own))
+    sentences.extend(_advise_whole_database(required, _labels_to_add(relations)))
     return " ".join(sentences)
+
+
+def _advise_whole_database(required: set[str], sufficient: set[str]) -> Iterator[str]:
+    """Yield that advice if the apps that must be replicated, or those that would end all crossing, have most tables."""
+    tables = [
+        model
+        for model in apps.get_models(include_auto_created=True)
+        if not model._meta.proxy and not model._meta.app_config.name.startswith("raftlog")
+    ]
+    for added in filter(None, (required, sufficient)):
+        count = sum(not _is_local(model, added) for model in tables)
+        if 2 * count > len(tables):
+            yield (
+                f"Adding {', '.join(sorted(added))} would replicate {count} of your {len(tables)} tables, so it is "
+                f"simpler to {WHOLE_DATABASE}."
+            )
+            return
 
 
 def _advise_same_database(relations: list[Any], own: list[Any]) -> str:

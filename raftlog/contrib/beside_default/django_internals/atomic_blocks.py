@@ -28,6 +28,7 @@ _ORIGINS: Final = {
     "django.core.handlers.": Origin.REQUEST,
 }
 _ORIGIN: Final = "raftlog_origin"  # an attribute of a block
+_MODULE: Final = "raftlog_module"  # likewise
 _CALLBACKS: Final = "raftlog_exit_callbacks"  # an attribute of a connection: depth -> key -> function
 
 # Each function is called with the alias when a joining block is made, which for a decorator is long before its use.
@@ -39,6 +40,11 @@ after_failed_block: Final[list[Callable[[Any], None]]] = []
 def origin_of(block: transaction.Atomic) -> Origin:
     origin: Origin = getattr(block, _ORIGIN, Origin.PROJECT)  # a decorator's block may predate watch_blocks()
     return origin if block.savepoint else Origin.JOINING
+
+
+def module_of(block: transaction.Atomic) -> str:
+    """Return the name of the module that has called atomic(), or "" if that was before watch_blocks()."""
+    return getattr(block, _MODULE, "")
 
 
 def request_block(alias: str) -> transaction.Atomic:
@@ -67,7 +73,9 @@ def watch_blocks() -> None:
     @wraps(initialize)
     def initialize_with_origin(block: Any, *args: Any, **kwargs: Any) -> None:
         initialize(block, *args, **kwargs)
-        setattr(block, _ORIGIN, _origin_in(sys._getframe(2).f_globals.get("__name__", "")))  # the caller of atomic()
+        module = sys._getframe(2).f_globals.get("__name__", "")  # the caller of atomic()
+        setattr(block, _MODULE, module)
+        setattr(block, _ORIGIN, _origin_in(module))
         if origin_of(block) is Origin.JOINING:
             for listener in before_joining_block:
                 listener(block.using)

@@ -9,7 +9,8 @@ The old tables get the suffix _moved, and lose their constraints to the other ta
 them. After an interruption, run the command again.
 
 --dry-run names whatever would stop the move, including each value that the other engine would refuse or change. Run it
-with the new code before `migrate`, while the site still runs.
+with the new code before `migrate`, while the site still runs. It also creates, migrates and removes two scratch
+databases, as a test run would, and names a migration that fails there.
 
 examples:
   manage.py raft move --dry-run
@@ -36,6 +37,7 @@ from raftlog.client.routing import routing_only
 from raftlog.conf import Settings, current_settings
 from raftlog.contrib.beside_default.moving.location import LocalCopy, MoveDirection
 from raftlog.contrib.beside_default.moving.move import create_new_tables, move_tables, resume_interrupted
+from raftlog.contrib.beside_default.moving.new_code import add_worker_argument, try_new_code, warn_of_plain_blocks
 from raftlog.contrib.beside_default.moving.new_tables import describe_skipped_sql, drop_unused
 from raftlog.contrib.beside_default.moving.plan import (
     Action,
@@ -54,6 +56,7 @@ from raftlog.management.output import PERCENT, Output, table
 from raftlog.operations.recovery.copies import refuse_copy
 from raftlog.utils import hints
 from raftlog.utils.staleness import local_reads
+lazy from raftlog.contrib.beside_default.moving.scratch.worker import run_job  # it imports Django's test tools
 
 FRESH_READS = True
 NOTHING_TO_MOVE = "Every model's rows are where the router sends it, so there is nothing to move."
@@ -72,9 +75,13 @@ def add_arguments(parser: CommandParser) -> None:
         help="copy nothing for these models, and keep the rows that they have in the database that the router names",
     )
     add_noinput_argument(parser)
+    add_worker_argument(parser)
 
 
 def run(options: dict[str, Any], output: Output) -> None:
+    if job := options.get("scratch_job"):
+        run_job(job)
+        return
     settings = current_settings()
     if settings.database == DEFAULT_DB_ALIAS:
         raise CommandError(
@@ -101,9 +108,11 @@ def try_out(settings: Settings, options: dict[str, Any], output: Output) -> None
         refuse_skipped_migrations(directions[alias])
     kept = find_kept(options["keep"], models)
     plans = [plan_move(directions[alias], found, kept) for alias, found in models.items()]
-    show_or_refuse(settings, plans, output, is_dry_run=True)
-    output.line("Nothing prevents this move." if plans else NOTHING_TO_MOVE)
-    output.result({"models": {each.model._meta.label: describe(plan, each) for plan in plans for each in plan.moves}})
+    findings = try_new_code(models, output)
+    show_or_refuse(settings, plans, output, is_dry_run=True, failures=findings.failures)
+    output.line(findings.conclusion() if plans else NOTHING_TO_MOVE)
+    described = {each.model._meta.label: describe(plan, each) for plan in plans for each in plan.moves}
+    output.result({"models": described, "warnings": findings.warnings})
 
 
 def move(settings: Settings, options: dict[str, Any], output: Output) -> None:
@@ -129,6 +138,7 @@ def move(settings: Settings, options: dict[str, Any], output: Output) -> None:
         if note := describe_skipped_sql(alias, found):
             output.note(note)
     show_or_refuse(settings, [plan_move(MoveDirection.to(alias), models[alias], kept) for alias in models], output)
+    warn_of_plain_blocks(models, output)
     try:
         confirm(output, "Move these models, and rename their old tables?", options)
     except CommandError, KeyboardInterrupt:  # this may be the earlier release, whose processes would use the tables
@@ -187,10 +197,13 @@ def refuse_skipped_migrations(direction: MoveDirection) -> None:
         refuse_skipped_changes(direction, plan, applied_models(alias))
 
 
-def show_or_refuse(settings: Settings, plans: list[Plan], output: Output, *, is_dry_run: bool = False) -> None:
+def show_or_refuse(
+    settings: Settings, plans: list[Plan], output: Output, *, is_dry_run: bool = False, failures: Collection[str] = ()
+) -> None:
     reasons = [reason for plan in plans for reason in reasons_against(plan, is_dry_run=is_dry_run)]
     if any(plan.direction.target.alias == DEFAULT_DB_ALIAS and plan.copied() for plan in plans):
         reasons += reasons_against_returning(settings)
+    reasons += failures
     if reasons:
         raise CommandError("\n".join(["No rows were moved:", *reasons]))
     for plan in plans:

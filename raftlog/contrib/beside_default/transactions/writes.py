@@ -14,7 +14,9 @@ from django.db import DEFAULT_DB_ALIAS, connections
 from raftlog.client import data_migrations
 from raftlog.conf import current_settings
 from raftlog.contrib.beside_default.django_internals.atomic_blocks import Origin, call_at_exit, origin_of, request_block
+from raftlog.contrib.beside_default.transactions.packages import responsible_package
 from raftlog.contrib.beside_default.transactions.rollbacks import note_failure, note_write
+from raftlog.contrib.beside_default.whole_database import WHOLE_DATABASE
 from raftlog.django_internals.transactions import (
     blocks_of_project,
     blocks_of_test_case,
@@ -184,8 +186,17 @@ def _is_bookkeeping() -> bool:
 
 
 def _refusal(alias: str) -> InsideTransaction:
+    if package := responsible_package(connections[DEFAULT_DB_ALIAS]):
+        fix = (
+            f"The installed package {package} expects a single database. For a view, set ATOMIC_REQUESTS on {alias!r} "
+            f"too. Otherwise {WHOLE_DATABASE}"
+        )
+    else:
+        fix = (
+            f"Put it in atomic(using={alias!r}) with a savepoint, make it a command, or set ATOMIC_REQUESTS on "
+            f"{alias!r} too"
+        )
     return InsideTransaction(
         f"this write to {alias!r} would commit by itself, and so remain if the open transaction on 'default' is rolled "
-        f"back. Put it in atomic(using={alias!r}) with a savepoint, make it a command, or set ATOMIC_REQUESTS on "
-        f"{alias!r} too"
+        f"back. {fix}"
     )

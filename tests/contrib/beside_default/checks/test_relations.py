@@ -76,3 +76,13 @@ assert "DO_NOTHING" not in hint
 assert passes(labels)
 """
     run(tmp_path, CUSTOM_USER, program, 'AUTH_USER_MODEL = "shop.Member"')
+
+
+@pytest.mark.parametrize(("own_models", "is_advised"), [(1, True), (9, False)])
+def test_the_hint_advises_the_whole_database_if_most_tables_would_be_replicated(tmp_path, own_models, is_advised):
+    models = "".join(f"class Own{number}(models.Model): pass\n" for number in range(own_models))
+    program = f"""
+hint, _ = advice("auth")
+assert ("replicate the whole database" in hint) is {is_advised}, hint
+"""
+    run(tmp_path, models, program)

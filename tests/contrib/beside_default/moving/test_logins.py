@@ -108,3 +108,14 @@ def test_a_move_in_either_direction_keeps_the_logins_and_adds_the_missing_permis
     add_app(project, "wiki")
     move(project)
     project.run(HAS_ALL_PERMISSIONS + IS_LOGGED_IN + "assert ann._state.db == 'default'")
+
+
+def test_the_current_site_of_the_login_page_needs_no_default(project):
+    project.append("project_settings.py", "INSTALLED_APPS += ['django.contrib.sites']\nSITE_ID = 1\n")
+    replicate_logins(project)
+    project.run("call_command('makemigrations'); call_command('migrate')")
+    project.run("""
+        from django.contrib.sites.shortcuts import get_current_site
+        assert get_current_site(None).pk == 1
+        assert connections["default"].connection is None
+    """)

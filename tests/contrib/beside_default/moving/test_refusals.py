@@ -36,7 +36,7 @@ def begin(project, extra="", *, sql=(), values=""):
 
 
 def refusals(project):
-    """Return what both runs say. The first changes nothing, and the second leaves the old table in use."""
+    """Return what both runs say. The first changes only scratch databases. The second leaves the old table in use."""
     before = project.manage("raft", "move", "--dry-run", code=1)
     assert not (project.directory / "raft").exists()
     project.manage("migrate")
