@@ -13,7 +13,7 @@ def components(context: NodeContext) -> Iterator[Component]:
 
 
 class DefaultProber(Component):
-    """A component without threads."""
+    """Answers the probes of `default`. It has no threads."""
 
     def handlers(self) -> Handlers:
         return handlers_of(DefaultProbe())

@@ -24,7 +24,7 @@ from raftlog.django_internals.testing import is_testing
 
 
 def migrate(invocation: Invocation) -> None:
-    """Migrate `default` first. A database that has to wait for a data migration of the other goes on after that one."""
+    """Migrate both databases, `default` first. One that waits for a data migration of the other resumes after it."""
     aliases = _aliases_to_prepare()
     remaining, waits, has_unapplied = deque(aliases), set(), False
     while remaining:
@@ -54,7 +54,10 @@ def createcachetable(invocation: Invocation) -> None:
 
 
 def dumpdata(invocation: Invocation) -> Any:
-    """The refusal comes first, because the command begins by emptying its output file."""
+    """Dump `default`, unless that would skip a replicated model.
+
+    The refusal comes first, because the command begins by emptying its output file.
+    """
     selected = _models_of(invocation.labels or apps.app_configs) - _models_of(invocation.options["exclude"])
     if not invocation.labels:  # every project has raftlog's own tables, so they count only if they are named
         selected -= _models_of(["raftlog"])
@@ -65,7 +68,10 @@ def dumpdata(invocation: Invocation) -> Any:
 
 
 def loaddata(invocation: Invocation) -> Any:
-    """The command's transaction undoes what it has loaded before a refusal."""
+    """Load fixtures into `default`, unless that would skip a replicated row.
+
+    The command's transaction undoes what it has loaded before a refusal.
+    """
 
     def refuse(row: Model) -> None:
         if _is_skipped(type(row)):
@@ -87,7 +93,10 @@ HANDLERS: Final[dict[str, Handler]] = {
 
 
 def _aliases_to_prepare() -> list[str]:
-    """A test run may have no test database for the replicated alias, and Windows cannot open that at all."""
+    """Return the aliases that `migrate` and `createcachetable` cover without `--database`.
+
+    A test run may have no test database for the replicated alias, and Windows cannot open that at all.
+    """
     if is_testing() or IS_WINDOWS:
         return [DEFAULT_DB_ALIAS]
     try:

@@ -14,7 +14,7 @@ from raftlog.contrib.beside_default.whole_database import WHOLE_DATABASE
 
 
 def find_crossing(alias: str) -> Iterator[tuple[str, str, str]]:
-    """E018: yield the check's ID, message and hint if a relation needs a constraint, a cascade or a join."""
+    """Yield the ID, message and hint of E018 if a crossing relation needs a constraint, a cascade or a join."""
     relations = [
         field
         for model in apps.get_models()
@@ -44,7 +44,7 @@ def _is_local(model: type[models.Model], added: Collection[str]) -> bool:
 
 
 def _routed_label(model: type[models.Model]) -> str:
-    """A proxy follows its concrete model, which may be in another app."""
+    """Return the app label by which the model is routed. A proxy follows its concrete model, even to another app."""
     return (model._meta.concrete_model or model)._meta.app_label
 
 
@@ -71,7 +71,10 @@ def _is_installed_model(model: type[models.Model]) -> bool:
 
 
 def _hint(relations: list[Any]) -> str:
-    """Cover the relations that cross only once the advice is followed, so that one run of `check` is enough."""
+    """Return the hint of E018.
+
+    It covers the relations that cross only once the advice is followed, so that one run of `check` is enough.
+    """
     required = _labels_to_add([field for field in relations if _is_of_package(field)])
     own = _crossing(relations, required)
     sentences = []
@@ -131,7 +134,7 @@ def _advise_changes(own: list[Any]) -> Iterator[str]:
 
 
 def _app_labels(added: set[str]) -> str:
-    """Return the whole attribute, with the labels that the router already has."""
+    """Return the router's `app_labels` as a line of code, with the added labels and those that it already has."""
     labels = added.union(
         *(getattr(each, "app_labels", ()) for each in router.routers if hasattr(each, "is_replicated"))
     )

@@ -24,7 +24,7 @@ SHOWN: Final = 5  # models in a message
 
 
 def check_routers(settings: Settings) -> Iterator[CheckMessage]:
-    """E033: a replicated model would be written, read or migrated elsewhere."""
+    """Yield E033 if a replicated model would be written, read or migrated elsewhere."""
     alias = settings.database
     if alias not in connections.settings:
         return
@@ -43,7 +43,7 @@ def check_routers(settings: Settings) -> Iterator[CheckMessage]:
 
 
 def check_decimals(settings: Settings) -> Iterator[CheckMessage]:
-    """E036: a replicated SQLite database would lose the exact decimals that `default` has."""
+    """Yield E036 if a replicated SQLite database would lose the exact decimals that `default` has."""
     alias = settings.database
     if alias not in connections.settings or connections[alias].vendor != "sqlite":
         return
@@ -69,7 +69,10 @@ def check_decimals(settings: Settings) -> Iterator[CheckMessage]:
 
 
 def _check_app_labels() -> Iterator[CheckMessage]:
-    """A label that resembles no app is allowed, because some settings of a project may not install that app."""
+    """Yield E033 for each misspelled label in a router's `app_labels`.
+
+    A label that resembles no app is allowed, because some settings of a project may not install that app.
+    """
     labels = {"django_cache": "django_cache"} | {
         spelling.lower(): app.label for app in apps.get_app_configs() for spelling in (app.name, app.label)
     }
@@ -87,7 +90,7 @@ def _check_app_labels() -> Iterator[CheckMessage]:
 
 
 def _is_declared_replicated(model: type[models.Model]) -> bool:
-    """ReplicatedRouter alone cannot answer this, because the project may lack it."""
+    """Return whether the model's base class or a router makes it replicated. The project may lack ReplicatedRouter."""
     owner = getattr(model._meta, "auto_created", False)
     if isinstance(owner, type):
         return _is_declared_replicated(owner)

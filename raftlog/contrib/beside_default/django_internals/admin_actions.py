@@ -13,7 +13,7 @@ require(ModelAdmin, "response_action")
 
 
 def surround_actions(manager: Callable[[], AbstractContextManager[None]]) -> None:
-    """Call this once."""
+    """Run each action of the admin inside the context manager. Call this once."""
     respond = ModelAdmin.response_action
 
     @wraps(respond)

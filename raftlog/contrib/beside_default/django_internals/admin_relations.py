@@ -73,7 +73,10 @@ def _select_within_database(are_apart: AreApart) -> None:
 
 
 def _order_by_key(are_apart: AreApart) -> None:
-    """Ordering by a foreign key's name would use the Meta.ordering of its target."""
+    """Make the change list order by the column of a key that crosses the databases.
+
+    Ordering by the key's name would use the Meta.ordering of its target.
+    """
     find = ChangeList.get_ordering_field
 
     @wraps(find)

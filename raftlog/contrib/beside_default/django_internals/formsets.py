@@ -19,7 +19,10 @@ on_form: Final[list[Callable[[type[Model]], None]]] = []
 
 
 def route_primary_keys(are_apart: Callable[[type[Model], type[Model]], bool]) -> None:
-    """Django's hidden field would look for the target in the database of the form's instance. Call this once."""
+    """Make a formset's hidden primary key field ask the routers for its database. Call this once.
+
+    Django's field would look for the target in the database of the form's instance.
+    """
     add_fields = BaseModelFormSet.add_fields
 
     @wraps(add_fields)

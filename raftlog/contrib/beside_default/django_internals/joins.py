@@ -99,7 +99,10 @@ def order_by_primary_keys(are_apart: Callable[[type[Model], type[Model]], bool])
 
 
 def _means_primary_key() -> bool:
-    """Look past the overriding methods of a project's own QuerySet."""
+    """Return whether order_by() was called by one of Django's modules that mean `pk` by the key's name.
+
+    The overriding methods of a project's own QuerySet are passed over.
+    """
     frame = inspect.currentframe()
     while frame is not None and frame.f_code.co_name in ("_means_primary_key", "add_key", "add_ordering", "order_by"):
         frame = frame.f_back
@@ -107,7 +110,10 @@ def _means_primary_key() -> bool:
 
 
 def _base_models(query: Any) -> Iterator[type[Model]]:
-    """The subquery that exclude() makes keeps the outer model, but begins with the table of a related one."""
+    """Yield the query's model, and the models of the tables that it begins with.
+
+    The subquery that exclude() makes keeps the outer model, but begins with the table of a related one.
+    """
     yield query.model
     options = query.model._meta
     for alias, table in query.alias_map.items():

@@ -17,7 +17,7 @@ require(Deserializer, "_handle_fk_field_node", "db")
 
 
 def route_natural_keys(are_apart: Callable[[type[Model], type[Model]], bool]) -> None:
-    """Call this once."""
+    """Make the deserializers ask the routers where to look up a natural key that crosses. Call this once."""
     xml_class: Any = Deserializer
     from_value, from_node = base.deserialize_fk_value, xml_class._handle_fk_field_node
 

@@ -34,7 +34,7 @@ _altered_alias: Final[ContextVar[str | None]] = ContextVar("raftlog_altered_alia
 
 
 def confine_to_own_tables(is_elsewhere: IsElsewhere) -> None:
-    """Call this once."""
+    """Keep the schema editor and the migration operations to the tables of their own database. Call this once."""
     _omit_constraints(is_elsewhere)
     _split_alter_field(is_elsewhere)
     _split_rename_model(is_elsewhere)
@@ -82,7 +82,7 @@ def _is_old_constraint(field: Any) -> bool:
 
 
 def _split_alter_field(is_elsewhere: IsElsewhere) -> None:
-    """If a key changes its type, each database alters those of the referring columns that it has."""
+    """Make each database alter only its own referring columns when AlterField changes the type of a key."""
     forwards = AlterField.database_forwards  # the other direction calls it too
     find_referring = schema._related_non_m2m_objects  # type: ignore[attr-defined]
 
@@ -111,14 +111,17 @@ def _split_alter_field(is_elsewhere: IsElsewhere) -> None:
 
 
 def _change_type(editor: Any, old: Any, new: Any) -> None:
-    """alter_field() would do nothing, because the definition of the foreign key itself has not changed."""
+    """Give a foreign key's column the new type of its target.
+
+    alter_field() would do nothing, because the definition of the foreign key itself has not changed.
+    """
     before, after = old.db_parameters(editor.connection), new.db_parameters(editor.connection)
     if before != after:
         editor._alter_field(new.model, old, new, before["type"], after["type"], before, after)
 
 
 def _split_rename_model(is_elsewhere: IsElsewhere) -> None:
-    """Both databases run the operation, each for its own tables. A many-to-many table has the model's name in it."""
+    """Make both databases run RenameModel, each for its own tables. A many-to-many table has the model's name in it."""
     forwards = RenameModel.database_forwards  # the other direction calls it too
 
     @wraps(forwards)

@@ -27,7 +27,10 @@ class EarlyDrop(CommandError):
 
 
 def guard_drops(*, using: str, apps: Apps, plan: list[tuple[Migration, bool]] | None = None, **kwargs: Any) -> None:
-    """Receiver of pre_migrate. An app that `apps` lacks is new to this database, and so has nothing to lose."""
+    """Make each migration of the plan check for an early drop before it runs. This is a receiver of pre_migrate.
+
+    An app that `apps` lacks is new to this database, and so has nothing to lose.
+    """
     if is_testing():  # test databases are set up in turn, so the other alias may still be the real database
         return
     pair = {DEFAULT_DB_ALIAS, current_settings().database}

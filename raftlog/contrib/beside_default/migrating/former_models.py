@@ -97,7 +97,7 @@ class FormerModels:
 
     @cached_property
     def _tables(self) -> defaultdict[str, set[str]]:
-        """Every name that each model's table has had."""
+        """Return every name that each model's table has had."""
         tables = defaultdict(set)
         for app, operation in self._operations:
             if isinstance(operation, CreateModel):
@@ -119,7 +119,10 @@ class FormerModels:
 
     @cached_property
     def _moves(self) -> list[Link]:
-        """A model moves by being deleted from one app's state and created in another's, with its name or its table."""
+        """Return the old and the new label of each model that has moved to another app.
+
+        A model moves by being deleted from one app's state and created in another's, with its name or its table.
+        """
         tables: dict[str, str | None] = {}
         deleted, created = [], []
         for app, operation in self._operations:
@@ -138,7 +141,10 @@ class FormerModels:
         return [(old, new) for old in deleted for new in created if traits(old) & traits(new)]
 
     def _relations(self) -> Iterator[Link]:
-        """A key that ends up without a constraint may cross the databases, and so shows nothing."""
+        """Yield the two models of each relation that the migrations define.
+
+        A key that ends up without a constraint is left out, because it may cross the databases.
+        """
         latest = {
             (_label(app, model_name), name.lower()): (app, field)
             for app, operation in self._operations
@@ -154,12 +160,12 @@ running: ContextVar[FormerModels | None] = ContextVar("raftlog_former_models", d
 
 
 def begin(*, using: str, apps: Apps = current_apps, plan: Any = None, **kwargs: Any) -> None:
-    """Receiver of pre_migrate."""
+    """Make this run's former models known to the router. This is a receiver of pre_migrate."""
     running.set(FormerModels(using, apps) if plan and settings.DATABASE_ROUTERS else None)
 
 
 def end(**kwargs: Any) -> None:
-    """Receiver of post_migrate."""
+    """Forget this run's former models. This is a receiver of post_migrate."""
     running.set(None)
 
 

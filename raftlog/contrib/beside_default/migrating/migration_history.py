@@ -15,7 +15,10 @@ type MigrationKey = tuple[str, str]
 
 
 class MigrationHistory:
-    """Serves one plan, whose migrations all have the same direction. The records are those of the database `alias`."""
+    """Tells which migrations precede another, and which have run on the database `alias`.
+
+    It serves one plan, whose migrations all have the same direction.
+    """
 
     def __init__(self, alias: str) -> None:
         self.alias = alias
@@ -48,7 +51,10 @@ class MigrationHistory:
         return found
 
     def has_run(self, migration: Migration, is_backwards: bool) -> bool:
-        """Only a no reads the records again, because another process may be migrating that database."""
+        """Return whether the migration has run on the database, in this direction.
+
+        Before it returns False, it reads the records again, because another process may be migrating that database.
+        """
         if self._has_read_records and self._is_applied(migration) != is_backwards:
             return True
         self._applied = MigrationRecorder(connections[self.alias]).applied_migrations()

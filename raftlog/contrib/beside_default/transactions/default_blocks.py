@@ -22,7 +22,10 @@ _PQTRANS_INERROR: Final = 3
 def open_default_blocks(
     alias: str, execute: Callable[..., Any], sql: Any, params: Any, many: bool, context: Mapping[str, Any]
 ) -> Any:
-    """The execute wrapper of `default`, while a command runs on `alias`."""
+    """Begin a transaction or savepoint on `default` for each redirected block that lacks one, and run the statement.
+
+    This is the execute wrapper of `default`, while a command runs on `alias`.
+    """
     default, replicated = context["connection"], connections[alias]
     for depth, block in enumerate(open_blocks(replicated)):
         if is_redirected(block) and not has_callback(replicated, depth, open_default_blocks):
@@ -31,7 +34,10 @@ def open_default_blocks(
 
 
 def _begin(default: Any, replicated: Any, depth: int) -> Callable[[bool], None]:
-    """Return the function that ends the block. It is sent as SQL, because Django's methods are redirected."""
+    """Begin a transaction or savepoint on `default`, and return the function that ends it.
+
+    Both are sent as SQL, because Django's methods are redirected.
+    """
     if default.connection.info.transaction_status == _PQTRANS_IDLE:
         begin, commit, rollback = "BEGIN", "COMMIT", "ROLLBACK"
     else:
@@ -50,6 +56,6 @@ def _end(default: Any, replicated: Any, commit: str, rollback: str, has_failed: 
 
 
 def _send(default: Any, sql: str) -> None:
-    """Bypass the execute wrappers, of which this module is one."""
+    """Run the SQL on `default` without the execute wrappers, of which this module is one."""
     with default.wrap_database_errors, default.connection.cursor() as cursor:
         cursor.execute(sql)

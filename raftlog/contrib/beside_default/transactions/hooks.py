@@ -11,7 +11,10 @@ from raftlog.django_internals.transactions import run_hook_now
 
 
 def on_commit_without_alias(func: Callable[[], object], robust: bool = False) -> None:
-    """Wait for both databases. Code without an alias, such as a receiver of post_save, may write to either."""
+    """Run the hook once the open transactions of both databases have committed.
+
+    Code without an alias, such as a receiver of post_save, may write to either.
+    """
     default, replicated = connections[DEFAULT_DB_ALIAS], connections[current_settings().database]
     if not callable(func):
         raise TypeError("on_commit()'s callback must be a callable.")

@@ -23,12 +23,15 @@ _WRITES: Final = "raftlog_request_writes"  # an attribute of the replicated conn
 
 
 def note_write(replicated: Any) -> None:
-    """Call this before a write that only a request's block covers."""
+    """Record a write that only a request's block covers. Call this before the write."""
     _writes_of(replicated).add()
 
 
 def note_failure(replicated: Any) -> None:
-    """If the view catches the error, the replicated block is rolled back silently, but the one on `default` is not."""
+    """Record that a replicated write has failed, so that the request fails too.
+
+    If the view catches the error, the replicated block is rolled back silently, but the one on `default` is not.
+    """
     if _depths_of_request(connections[DEFAULT_DB_ALIAS]):
         _writes_of(replicated).add(has_failed=True)
 

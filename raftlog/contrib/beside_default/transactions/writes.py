@@ -48,7 +48,10 @@ _after_action: Final[ContextVar[ExitStack | None]] = ContextVar("raftlog_after_a
 
 
 def guard_writes(execute: Callable[..., Any], sql: Any, params: Any, many: bool, context: Mapping[str, Any]) -> Any:
-    """The execute wrapper of a raftlog ENGINE's connection. Raises InsideTransaction."""
+    """Run a statement, or raise InsideTransaction for a write that would commit by itself.
+
+    This is the execute wrapper of a raftlog ENGINE's connection.
+    """
     connection = context["connection"]
     if not (_is_beside_transaction(connection) and may_write(sql, connection)):
         return execute(sql, params, many, context)
@@ -65,7 +68,10 @@ def guard_writes(execute: Callable[..., Any], sql: Any, params: Any, many: bool,
 
 
 def guard_unseen_write(connection: Any) -> None:
-    """Like guard_writes(), for a statement that may write. Outside a block, refuse_unseen_write() learns if it has."""
+    """Apply the rules of guard_writes() inside a block, to a statement that may write without showing it.
+
+    Outside a block, refuse_unseen_write() learns whether it has written.
+    """
     if not (_is_beside_transaction(connection) and _origins(connection)):
         return
     if _would_commit_by_itself(connection):
@@ -86,7 +92,7 @@ def _add_to_request(connection: Any) -> None:
 
 
 def refuse_unseen_write(connection: Any) -> None:
-    """Call this before a commit. It stops the writes that guard_writes() does not see: a function's, and COPY."""
+    """Refuse the writes that guard_writes() does not see: a function's, and COPY. Call this before a commit."""
     data_migrations.refuse_write_to(connection.alias)
     if connection.autocommit and _is_beside_transaction(connection) and not _is_bookkeeping():
         raise _refusal(connection.alias)
@@ -103,7 +109,10 @@ def admin_action() -> AbstractContextManager[None]:
 
 @contextmanager
 def action_scope() -> Iterator[None]:
-    """Like admin_action(), for a caller whose transaction on `default` may begin later, and ends after this block."""
+    """Give this block a replicated transaction from its first write on, as admin_action() does.
+
+    The caller's transaction on `default` may begin later, and ends after this block.
+    """
     with ExitStack() as afterwards, ExitStack() as stack:
         stack.callback(_action.reset, _action.set(stack))
         stack.callback(_after_action.reset, _after_action.set(afterwards))
@@ -120,7 +129,10 @@ def defer_past_action(function: Callable[[], None]) -> bool:
 
 
 def before_joining_block(alias: str | None) -> None:
-    """An action's transaction must enclose such a block, so it cannot wait for that block's first statement."""
+    """Begin an action's transaction before a joining block opens.
+
+    The transaction must enclose that block, so it cannot wait for the block's first statement.
+    """
     if (stack := _action.get()) is not None:
         connection = connections[alias or DEFAULT_DB_ALIAS]
         if _is_beside_transaction(connection) and not _origins(connection) and not commits_manually(connection):
@@ -163,7 +175,10 @@ def _begin_or_refuse(connection: Any) -> None:
 
 
 def _keep_test_case_usable(connection: Any) -> None:
-    """The ORM marks a TestCase's transaction for rollback after any error, but a refused write has changed nothing."""
+    """Clear the rollback mark of a TestCase's transaction when the block on `default` ends.
+
+    The ORM sets that mark after any error, but a refused write has changed nothing.
+    """
     if not blocks_of_test_case(connection) or needs_rollback(connection):
         return
 
