@@ -119,6 +119,7 @@ def test_no_alias_reaches_a_real_database_or_a_test_database(any_project):
         f"""
         DATABASES["replica"] = DATABASES["default"] | {{"TEST": {{"MIRROR": "default"}}}}
         DATABASES["second"] = dict(DATABASES["default"])
+        DATABASES["again"] = dict(DATABASES["replicated"])
         DATABASES["default"]["TEST"] = {{"NAME": {test_database["NAME"]!r}}}
         DATABASES["replicated"]["TEST"] = {{"MIRROR": "default"}}
         DATABASES["kept"] = {test_database!r}
@@ -126,7 +127,7 @@ def test_no_alias_reaches_a_real_database_or_a_test_database(any_project):
     )
     any_project.run("connections['kept'].cursor().execute('CREATE TABLE mine (id integer)')")
     code = """
-    for alias in ("default", "replicated", "replica", "second"):
+    for alias in ("default", "replicated", "replica", "second", "again"):
         assert "raftlog_dry_run_" in connections[alias].settings_dict["NAME"]
         assert "shop_product" not in connections[alias].introspection.table_names()
     """
