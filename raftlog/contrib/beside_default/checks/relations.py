@@ -97,7 +97,7 @@ def _advise_whole_database(required: set[str], sufficient: set[str]) -> Iterator
     tables = [
         model
         for model in apps.get_models(include_auto_created=True)
-        if not model._meta.proxy and not model._meta.app_config.name.startswith("raftlog")
+        if not model._meta.proxy and not model.__module__.startswith("raftlog.")
     ]
     for added in filter(None, (required, sufficient)):
         count = sum(not _is_local(model, added) for model in tables)

@@ -29,7 +29,8 @@ _NOT_SERVED: Final = ("migrations", "test", "tests", "conftest.py", "tests.py")
 
 def find_plain_blocks(models: Iterable[type[Model]]) -> list[str]:
     """Return the "file:line" of each such block in the packages of these models."""
-    moved = {model._meta.app_config for model in models}
+    labels = {model._meta.app_label for model in models}
+    moved = [app for app in apps.get_app_configs() if app.label in labels]
     roots = {_root_of(app) for app in moved if is_installed(app.path) and not _is_adapted(app)}
     return [place for root in sorted(roots) for place in scan_package(root)]
 
