@@ -20,9 +20,10 @@ class Visit(models.Model):
 URLS = """
 from django.contrib import admin
 from django.urls import path
-from shop.models import Shelf
+from shop.models import Shelf, Visit
 
 admin.site.register(Shelf)
+admin.site.register(Visit, list_display=["id", "note"], list_editable=["note"])
 urlpatterns = [path("", admin.site.urls)]
 """
 PRELUDE = """
@@ -102,10 +103,6 @@ def on_change(instance, **kwargs):
     if instance.note == "fails":
         raise KeyError
 
-admin.site.register(Visit, fields=["shelf", "note"], list_display=["id", "note"], list_editable=["note"])
-import importlib, urls
-from django.urls import clear_url_caches
-importlib.reload(urls), clear_url_caches()
 shelf = Shelf.objects.create()
 Visit.objects.bulk_create([Visit(pk=1, shelf=shelf), Visit(pk=2, shelf=shelf, note="fails")])
 post_save.connect(on_change, Visit), post_delete.connect(on_change, Visit)

@@ -20,6 +20,7 @@ from raftlog.raft.consensus.entries import KEY
 from raftlog.raft.server.commands.call_measures import CallMeasures
 from raftlog.raft.server.commands.calls import GROUP_TIME, Call, Report
 from raftlog.raft.server.commands.lanes import ANTICIPATION, Lane, Lanes, Pause
+from raftlog.raft.server.commands.rests import Rests
 from raftlog.raft.server.entry_rules import DEFAULT_RULES
 from raftlog.raft.server.ports import CallRefusal
 
@@ -58,6 +59,7 @@ class CallQueue:
         self.failover_at = -inf
         self.measures = CallMeasures()
         self._lanes = Lanes(is_system_command)
+        self._rests = Rests()
         self._calls: dict[bytes, _Queued] = {}  # by key, in order of arrival
         self._batch: dict[bytes, _Queued] = {}  # likewise, from take() until update(), even if they have left
         self._taken_at = 0.0
@@ -135,7 +137,7 @@ class CallQueue:
             self._insert(Call(payload, deadline, arrived_at=now, is_suspect=is_suspect), sender)
 
     def add_scheduled(self, call: Call, now: float) -> None:
-        if call.key not in self._calls:
+        if call.key not in self._calls and not self._rests.is_resting(self.command_of(call.payload), now):
             self._insert(replace(call, arrived_at=now))
 
     def _insert(self, call: Call, sender: str = "") -> None:
@@ -229,6 +231,7 @@ class CallQueue:
             not_before = queued.call.give_up_at if expects_release else 0.0
             queued.call = replace(queued.call, failure=report.unsupported[key], not_before=not_before)
         self._pause_blocked_calls(report, now)
+        self._rest_failing_commands(report, now)
         for key in self._calls.keys() & report.obsolete:
             self._remove(key)
         self._batch = {}
@@ -264,6 +267,14 @@ class CallQueue:
             self._move_to_end(blocker)
         elif waited >= LONG_LOCK_WAIT:
             self._blocked_pause.begin(now, ANTICIPATION, waited)
+
+    def _rest_failing_commands(self, report: Report, now: float) -> None:
+        """Remove the scheduled calls of each command that begins a rest, except those with a failure to commit."""
+        for key, seconds in report.durations.items():
+            self._rests.note_attempt(self._batch[key].command, seconds, now, has_failed=key in report.transient)
+        for key, each in list(self._calls.items()) if report.transient else ():
+            if each.call.is_scheduled and not each.call.failure and self._rests.is_resting(each.command, now):
+                self._remove(key)
 
     def _move_to_end(self, blocker: str) -> None:
         """Let a call that has another blocker wait next."""

@@ -12,13 +12,13 @@ class Key(models.Model):
     name = models.CharField(max_length=40, db_index=True)
     others = models.ManyToManyField("self")
 
-def seed(sender, **kwargs):
-    if sender.label == "shop":
+def seed(sender, using, **kwargs):
+    if sender.label == "shop" and using == router.db_for_write(Key):
         Key.objects.get_or_create(name="seed")
         tables = {alias: connections[alias].introspection.table_names() for alias in connections}
         print("during migrate:", *(alias for alias in tables if "shop_key" in tables[alias]))
 
-from django.db import connections
+from django.db import connections, router
 models.signals.post_migrate.connect(seed)
 """
 STEPS = "call_command('migrate'); call_command('raft', 'move', '--noinput')\n"

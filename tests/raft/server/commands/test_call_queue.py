@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from raftlog.raft.consensus.entries import COMMAND, KEY, NO_SESSION, client_payload
+from raftlog.raft.consensus.entries import COMMAND, HEADER_BYTES, KEY, NO_SESSION, client_payload
 from raftlog.raft.server.commands import call_queue, calls
 from raftlog.raft.server.commands.call_queue import CallQueue
 from raftlog.raft.server.commands.calls import Call, Report
@@ -198,3 +198,30 @@ def test_a_busy_command_retries_its_blocked_call_while_another_command_remains_b
             queue.answered([call.key])
             queue.update(Report(durations={call.key: 0.03}), now + 0.04)
     assert released in tried
+
+
+def test_scheduled_calls_rest_from_the_second_timeout_in_a_row():
+    def add_due_calls(now):
+        for number in range(1, 10):
+            queue.add_scheduled(Call(client_payload(COMMAND, NO_SESSION, number, 0, b"expire")), now)
+
+    def attempt(now, *, times_out):
+        add_due_calls(now - 3)
+        call = queue.take(now - 3)[0]
+        failed = [replace(call, failure=b"failure")] if times_out else []
+        queue.update(Report(failed, durations={call.key: 3.0}, transient=[each.key for each in failed]), now)
+        assert call.key in [each.key for each in queue.scheduled()["expire"]]  # its outcome is still to be committed
+        queue.answered([call.key])
+        add_due_calls(now)
+        return len(queue)
+
+    queue = CallQueue()
+    queue.command_of = lambda payload: payload[HEADER_BYTES:].decode()
+    assert [attempt(10, times_out=True), attempt(20, times_out=False), attempt(30, times_out=True)] == [9, 9, 9]
+    assert attempt(40, times_out=True) == 0
+    add_due_calls(54.9)
+    assert len(queue) == 0
+    queue.add(client_payload(COMMAND, b"s" * 16, 1, 0, b"expire"), 60.0, "", now=50.0)
+    assert take(queue, 54.9) == [1]  # a caller does not rest
+    queue.clear()
+    assert [attempt(58, times_out=True), attempt(76, times_out=False), attempt(80, times_out=True)] == [0, 9, 9]
