@@ -65,6 +65,7 @@ def run(tmp_path_factory):
 def test_a_process_loads_a_limited_number_of_raftlogs_modules(run, program, limit, unused):
     loaded = set(run(f"{program}\nimport sys; print(*sys.modules)").stdout.splitlines()[-1].split())
     assert loaded & (ONLY_FOR_NODES | unused) == set()
+    assert [name for name in loaded if name.startswith("raftlog.contrib.beside_default")] == []
     assert limit - 30 < len([name for name in loaded if name.startswith("raftlog.")]) <= limit
 
 
