@@ -39,10 +39,11 @@ def _require_in_source(owner: type | ModuleType, name: str, pattern: str) -> Non
     source = Path(module.__file__ or "")
     if source.suffix == ".py" and source.is_file() and not re.search(pattern.encode(), source.read_bytes()):
         package = module.__name__.partition(".")[0]
+        library = "Python" if package in sys.stdlib_module_names else package
+        version = sys.version.split()[0] if library == "Python" else sys.modules[package].__version__
         raise RuntimeError(
-            f"raftlog relies on {name!r}, which {module.__name__} lacks in {package} "
-            f"{sys.modules[package].__version__}. Upgrade raftlog, or install a release of {package} that was tested "
-            "with this release of raftlog"
+            f"raftlog relies on {name!r}, which {module.__name__} lacks in {library} {version}. Upgrade raftlog, or "
+            f"install a release of {library} that was tested with this release of raftlog"
         )
 
 

@@ -53,7 +53,7 @@ def test_a_name_still_counts_after_another_package_has_replaced_the_class_with_a
 def test_only_the_modules_that_require_a_private_name_use_it_on_other_objects():
     private = {each.name for each in REQUIRED if each.name.startswith("_")}
     private |= {"atomic_blocks", "closed_in_transaction", "needs_rollback", "run_on_commit"}
-    private -= {"_close", "_connections", "_cursor", "_settings"}  # raftlog's own objects have these too
+    private -= {"_close", "_connections", "_cursor", "_pid", "_settings"}  # raftlog's own objects have these too
     found = [
         f"{path.relative_to(PACKAGE)}: {ast.unparse(node)}"
         for path in PACKAGE.rglob("*.py")
