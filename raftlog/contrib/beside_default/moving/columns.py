@@ -34,7 +34,7 @@ class Column:
         self.sizes = [int(number) for number in re.findall(r"\d+", postgresql_type)]
 
     def select(self, connection: Any) -> str:
-        """Both forms keep the driver from converting the value."""
+        """Return the SQL that reads this column unconverted. The driver would otherwise parse dates and JSON."""
         name = connection.ops.quote_name(self.field.column)
         return f"+{name}" if connection.vendor == "sqlite" else f"{name}::text"
 
@@ -57,7 +57,7 @@ class Native(Column):
 
 
 def _require(stored: Any, kind: type, name: str) -> Any:
-    """SQLite stores any value in any column."""
+    """Return the value, or raise ValueError if it has another type. SQLite stores any value in any column."""
     if not isinstance(stored, kind):
         raise ValueError(f"is not {name}")
     return stored
@@ -146,7 +146,7 @@ def _parse(kind: Any, stored: Any, name: str) -> Any:
 
 
 class DateTime(Column):
-    """`connection.timezone` is None without USE_TZ, and the values are then local times."""
+    """A date and time. Without USE_TZ, `connection.timezone` is None and the values are local times."""
 
     def read(self, stored: Any, connection: Any) -> datetime.datetime:
         value: datetime.datetime = _parse(datetime.datetime, stored, "a date and time")
@@ -210,12 +210,12 @@ class Binary(Native):
 
 
 class Address(Column):
-    """The engines abbreviate an IPv6 address differently, and SQLite compares the text."""
+    """An IP address, in Django's form. The engines abbreviate IPv6 differently, and SQLite compares the text."""
 
     _normalize = staticmethod(GenericIPAddressField().get_prep_value)
 
     def select(self, connection: Any) -> str:
-        """The cast would add a netmask."""
+        """Return the SQL that reads the address without the netmask that a cast to text would add."""
         name = connection.ops.quote_name(self.field.column)
         return f"abbrev({name})" if connection.vendor == "postgresql" else super().select(connection)
 
@@ -228,7 +228,7 @@ class Address(Column):
 
 
 class JSON(Column):
-    """Its value stays text, because JSONField reads both JSON's null and SQL's NULL as None."""
+    """A JSON document. It stays text, because JSONField reads both JSON's null and SQL's NULL as None."""
 
     def read(self, stored: Any, connection: Any) -> str:
         return str(stored)
@@ -241,7 +241,7 @@ class JSON(Column):
         return value
 
     def comparable(self, value: str) -> Any:
-        """PostgreSQL rewrites JSON's spaces, the order of its keys and the form of its numbers."""
+        """Return the parsed document, because PostgreSQL rewrites its spaces, its numbers and the order of its keys."""
         return [json.loads(value, parse_float=_as_fraction, parse_int=_as_fraction)]
 
 
@@ -252,7 +252,7 @@ def _exact_float(number: str) -> float:
 
 
 def _as_fraction(number: str) -> list[str]:
-    """The list keeps a number apart from a string."""
+    """Return the number's exact ratio, in a list that keeps it apart from a string."""
     return [str(Decimal(number).as_integer_ratio())]
 
 
@@ -286,7 +286,7 @@ _PAIRS: Final[dict[str, tuple[type[Column], str]]] = {
 
 
 def column_for(field: Field[Any, Any], source: Any, target: Any) -> Column | None:
-    """Return None if raftlog cannot convert between the column's types in these two databases."""
+    """Return the Column that carries this field between two databases, or None if raftlog cannot convert its type."""
     types = {connection.vendor: str(field.db_type(connection)).lower() for connection in (source, target)}
     if source.vendor == target.vendor:
         is_time = types[source.vendor] in ("datetime", "timestamp with time zone")

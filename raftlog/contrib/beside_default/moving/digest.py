@@ -13,7 +13,7 @@ _encode: Final = msgspec.msgpack.Encoder(enc_hook=str, order="deterministic").en
 
 
 class Digest:
-    """Its text is stored in the mark of a waiting table."""
+    """The count of some rows and the sum of their hashes. Its text is stored in the mark of a waiting table."""
 
     def __init__(self) -> None:
         self.count = 0
@@ -33,7 +33,7 @@ def count_in(digest: str) -> int:
 
 
 def digest_of_table(alias: str, table: str) -> str:
-    """Unlike TableRows.digest(), this needs no model, but differs between the engines."""
+    """Return the digest of a table. Unlike TableRows.digest(), it needs no model, but differs between the engines."""
     digest = Digest()
     with connections[alias].cursor() as cursor:
         cursor.execute(f"SELECT * FROM {cursor.db.ops.quote_name(table)}")

@@ -116,7 +116,7 @@ class LocalCopy(DatabaseView):
 
 
 def _exists(alias: str) -> bool:
-    """`default` may be missing, or be a second alias of the replicated database."""
+    """Return whether this is a database of its own. `default` may be missing, or be an alias of the replicated one."""
     if alias != DEFAULT_DB_ALIAS:
         return True
     default = connections[alias]
@@ -134,7 +134,7 @@ class MoveDirection(NamedTuple):
 
     @classmethod
     def to(cls, alias: str, replicated: type[DatabaseView] = DatabaseView) -> MoveDirection:
-        """`replicated` is the class with which to read the replicated database."""
+        """Return the direction whose target is `alias`. `replicated` is the class that reads the replicated database."""
         sides = DatabaseView(DEFAULT_DB_ALIAS), replicated(current_settings().database)
         return cls(*reversed(sides)) if alias == DEFAULT_DB_ALIAS else cls(*sides)
 
@@ -165,7 +165,7 @@ class MoveDirection(NamedTuple):
         return sorted((model for model in models if target_of(model) == self.target.alias), key=_label)
 
     def left_behind(self) -> list[type[Model]]:
-        """Return those that still have an old table, or whose move the target has forgotten."""
+        """Return the target's models that still have an old table, or whose move the target has forgotten."""
         return [
             model
             for model in self.routed_models()
@@ -179,7 +179,11 @@ class MoveDirection(NamedTuple):
         return has_arrived and self.target.records.number_of(table) < self.source.records.number_of(table)
 
     def has_old_table(self, table: str) -> bool:
-        """`migrate` without the router may have given the replicated database a table of each local model."""
+        """Return whether the source has a table that a move must retire.
+
+        Its mere existence is not enough, because `migrate` without the router may have given the replicated database a
+        table of each local model.
+        """
         if not self.source.table_with_rows(table):
             return False
         is_known = self.source.alias == DEFAULT_DB_ALIAS or table in self.source.records.leaving

@@ -75,7 +75,7 @@ def create_new_tables(direction: MoveDirection, models: list[type[Model]], migra
 def move_tables(
     target: str, models: list[type[Model]], kept: Collection[type[Model]], on_progress: OnProgress
 ) -> dict[TableMove, str | None]:
-    """Return what was done with each table, and its old table's new name, if it has one. Raises CommandError."""
+    """Move the models to `target`, and return each move with its old table's new name, if any. Raises CommandError."""
     tables, direction = {model._meta.db_table for model in models}, MoveDirection.to(target)
     old_tables.begin_leaving(direction, [table for table in tables if direction.source.table_with_rows(table)])
     source = DatabaseView(direction.source.alias)

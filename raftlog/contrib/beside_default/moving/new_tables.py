@@ -36,7 +36,7 @@ def _note_seeds(direction: MoveDirection, marks: list[Record], old: set[str]) ->
     seeded = [mark._replace(detail=digest_of_table(target.alias, mark.table)) for mark in created]
 
     def is_needed(mark: Record) -> bool:
-        """Nobody needs to wait for a table that has never had a row."""
+        """Return whether the mark must stay. Nobody needs to wait for a table that has never had a row."""
         table = mark.table
         return (
             bool(count_in(mark.detail)) or table not in old or source.was_used(table) or direction.is_forgotten(table)
@@ -46,7 +46,10 @@ def _note_seeds(direction: MoveDirection, marks: list[Record], old: set[str]) ->
 
 
 def _mark_waiting(direction: MoveDirection, old: set[str]) -> list[Record]:
-    """Another host's `default` may have an old table that this host's lacks, so the earlier marks count too."""
+    """Mark the tables that wait for a move, and return the marks.
+
+    The earlier marks count too, because another host's `default` may have an old table that this host's lacks.
+    """
     target = direction.target
     tables = sorted((old | target.records.waiting.keys()) - target.records.leaving.keys())
     marks = [
@@ -99,7 +102,7 @@ def create_missing(direction: MoveDirection, waiting: set[str], migrated: Apps) 
         current = {model._meta.db_table for model in migrated.get_models(include_auto_created=True)}
         former = {table for database in direction for table in database.records.finished} - current
         with connections[alias].schema_editor() as editor:
-            old_tables.free_names(alias, absent | former)
+            old_tables.free_names(direction, absent | former, migrated)
             for model in missing:
                 editor.create_model(model)
     return missing
@@ -136,5 +139,5 @@ def describe_skipped_sql(alias: str, created: list[type[Model]]) -> str:
         return ""
     return (
         f"The new tables in {alias!r} were created from their models, without the RunSQL of {', '.join(names)}. "
-        "Repeat in a new migration what they need of that, such as indexes or triggers."
+        "`manage.py raft move` names what they lack of that, such as indexes or triggers, with the SQL that adds it."
     )

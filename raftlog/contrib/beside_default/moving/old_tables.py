@@ -6,12 +6,15 @@ and the copy needs no lock on the source.
 
 import re
 import secrets
-from collections.abc import Collection, Iterator
-from itertools import count
+from collections.abc import Collection, Iterable, Iterator
+from itertools import count, islice
 from typing import Final
 
+from django.apps import apps
+from django.apps.registry import Apps
 from django.db import connections, transaction
 from django.db.backends.utils import truncate_name
+from django.db.models import Model
 
 from raftlog.contrib.beside_default.moving import records
 from raftlog.contrib.beside_default.moving.location import DatabaseView, MoveDirection
@@ -29,11 +32,14 @@ _REFERENCE: Final = re.compile(r' REFERENCES "([^"]+)" \("[^"]+"\)[A-Z ]* DEFERR
 def begin_leaving(direction: MoveDirection, tables: Collection[str]) -> None:
     """Rename those of the tables that an interrupted move has not renamed."""
     source, token = direction.source, secrets.token_hex(4)
+    # With the name of a model's table, even of one in the other database, the old table would be taken for that model's.
+    existing = connections[source.alias].introspection.table_names(include_views=True)
+    taken = {name.lower() for name in (*existing, *_tables_of(apps.get_models(include_auto_created=True)))}
     leaving = []
     for table in sorted(set(tables) - source.records.leaving.keys()):
         number = direction.next_number(table)
         attempts = (Record(State.LEAVING, number, f"{suffix}.{token}", table) for suffix in _suffixes())
-        leaving.append(next(each for each in attempts if source.retired_name(each) not in source.tables))
+        leaving.append(next(each for each in attempts if source.retired_name(each).lower() not in taken))
     with transaction.atomic(using=source.alias):
         for record in leaving:
             rename_table(connections[source.alias], record.table, source.retired_name(record))
@@ -77,7 +83,7 @@ def _drop_foreign_keys(alias: str, retired: set[str]) -> None:
 
 
 def _drop_foreign_keys_on_sqlite(alias: str, retired: set[str]) -> None:
-    """SQLite drops a constraint only with its table, so the rows are copied to one without."""
+    """Rebuild the old tables without their keys to tables that stay. SQLite drops a constraint only with its table."""
     definitions = {name: sql for name, sql in fetch(alias, _SQL["sqlite_tables"]) if name in retired}
     for table, before in definitions.items():
         after = _REFERENCE.sub(lambda found: found[0] if found[1] in retired else "", before)
@@ -93,23 +99,40 @@ def _drop_foreign_keys_on_sqlite(alias: str, retired: set[str]) -> None:
         continue_after(alias, table, key)
 
 
-def free_names(alias: str, tables: Collection[str]) -> None:
-    """Let these tables be created again, although their earlier, renamed tables have kept the names of indexes."""
-    connection, existing = connections[alias], DatabaseView(alias).tables
-    longest = connection.ops.max_name_length()
-    for table in tables:
-        for old in _earlier_names(table, existing, longest):
-            with connection.cursor() as cursor:
-                if connection.vendor == "sqlite":
-                    for kind, name in fetch(alias, _SQL["sqlite_named_parts"], [old]):
-                        cursor.execute(f"DROP {kind} {quoted(alias, name)}")
-                elif connection.vendor == "postgresql":
-                    for kind, name in fetch(alias, _SQL["postgresql_named_parts"], [quoted(alias, old)] * 2):
-                        unused = truncate_name(f"{old}_{secrets.token_hex(4)}", longest)
-                        cursor.execute(f"ALTER {kind} {name} RENAME TO {quoted(alias, unused)}")
+def free_names(direction: MoveDirection, tables: Collection[str], migrated: Apps) -> None:
+    """Let these tables be created again in the target, where their old tables have kept the names of indexes.
+
+    `migrated` has the models of the applied migrations, whose tables are left alone like those of the current ones.
+    """
+    alias = direction.target.alias
+    connection = connections[alias]
+    models = [*apps.get_models(include_auto_created=True), *migrated.get_models(include_auto_created=True)]
+    for old in sorted({name for table in tables for name in _old_tables_in_target(direction, table, models)}):
+        with connection.cursor() as cursor:
+            if connection.vendor == "sqlite":
+                for kind, name in fetch(alias, _SQL["sqlite_named_parts"], [old]):
+                    cursor.execute(f"DROP {kind} {quoted(alias, name)}")
+            elif connection.vendor == "postgresql":
+                for kind, name in fetch(alias, _SQL["postgresql_named_parts"], [quoted(alias, old)] * 2):
+                    unused = truncate_name(f"{old}_{secrets.token_hex(4)}", connection.ops.max_name_length())
+                    cursor.execute(f"ALTER {kind} {name} RENAME TO {quoted(alias, unused)}")
 
 
-def _earlier_names(table: str, existing: set[str], longest: int | None) -> list[str]:
-    """The operator may have dropped some of them, but no table has more than there are tables."""
-    suffixes = [suffix for suffix, _ in zip(_suffixes(), range(len(existing)), strict=False)]
-    return [name for suffix in suffixes if (name := truncate_name(f"{table}_{suffix}", longest)) in existing]
+def _old_tables_in_target(direction: MoveDirection, table: str, models: list[type[Model]]) -> set[str]:
+    """Return what earlier moves have left of this table in the target. A name that ends in _moved proves nothing."""
+    latest, target = direction.latest_move(table), DatabaseView(direction.target.alias)
+    if latest is None:
+        return set()
+    if latest.has_arrived_in(direction.source.alias) and latest.detail.startswith("moved"):
+        # The record has the name. An unmanaged model may be there to read that table.
+        return ({target.retired_name(latest)} & target.tables) - _tables_of(
+            each for each in models if each._meta.managed
+        )
+    # The operator may have dropped some of them, but no table has more than there are tables.
+    suffixes = islice(_suffixes(), len(target.tables))
+    names = {target.retired_name(latest._replace(detail=suffix)) for suffix in suffixes}
+    return (names & target.tables) - _tables_of(models)
+
+
+def _tables_of(models: Iterable[type[Model]]) -> set[str]:
+    return {model._meta.db_table for model in models}

@@ -15,7 +15,10 @@ from raftlog.client.routing import routing_only
 
 
 def create_missing(alias: str, moved: Collection[type[Model]]) -> None:
-    """Call this in the move's transaction on `alias`, after the sequences have been continued."""
+    """Create the missing content types and permissions, if either model has moved.
+
+    Call this in the move's transaction on `alias`, after the sequences have been continued.
+    """
     if {"auth.Permission", "contenttypes.ContentType"}.isdisjoint(model._meta.label for model in moved):
         return
     with routing_only():  # the move has not committed yet

@@ -7,7 +7,7 @@ from typing import NamedTuple
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.models import Model
 
-from raftlog.contrib.beside_default.moving import refusals, rules
+from raftlog.contrib.beside_default.moving import refusals
 from raftlog.contrib.beside_default.moving.location import MoveDirection
 from raftlog.contrib.beside_default.moving.rows import RefusedValue, TableRows
 from raftlog.contrib.beside_default.moving.tables import count_rows
@@ -55,7 +55,7 @@ def models_to_move(direction: MoveDirection) -> list[type[Model]]:
 
 
 def plan_move(direction: MoveDirection, models: list[type[Model]], kept: Collection[type[Model]]) -> Plan:
-    """Plan for these models, and keep the new rows of those in `kept`."""
+    """Decide what to do with each of these models. Those in `kept` keep their new rows."""
     plan = Plan(direction, [], [])
     for model in models:
         table, old_table = model._meta.db_table, direction.source.table_with_rows(model._meta.db_table)
@@ -132,16 +132,17 @@ def _reasons_against_reading(direction: MoveDirection, model: type[Model]) -> It
 
 
 def reasons_against(plan: Plan, *, is_dry_run: bool) -> list[str]:
-    """Return what the move would lose or break. The move itself finds a refused value while it copies."""
+    """Return what the move would break, apart from the definitions that losses.py finds.
+
+    Only a dry run reads the values, because the move itself finds a refused one while it copies.
+    """
     direction, reasons = plan.direction, list(plan.conflicts)
     for model in plan.copied():
         if unreadable := list(_reasons_against_reading(direction, model)):
             reasons += unreadable
         elif is_dry_run:
             reasons += list(refusals.of_values(direction, model)) or refusals.of_keys(direction, model, plan.copied())
-            reasons += rules.missing_after_migrate(direction, model)
-        else:
-            reasons += rules.missing(direction, model)
+    reasons += refusals.of_row_security(direction, [move.table for move in plan.moves])
     reasons += refusals.of_dependents(direction, [move.table for move in plan.moves])
     reasons += refusals.of_cascades(direction, plan.copied())
     return list(dict.fromkeys(reasons))

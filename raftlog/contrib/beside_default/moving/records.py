@@ -43,7 +43,7 @@ class Record(NamedTuple):
 
     @property
     def name(self) -> str:
-        """The first move has no number, as in release 0.2.0."""
+        """The name of the record's row. The first move has no number, as in release 0.2.0."""
         return f"{self.state}{f':{self.number}' if self.number > 1 else ''} {self.detail} {self.table}"
 
     def has_arrived_in(self, alias: str) -> bool:

@@ -15,9 +15,10 @@ from django.db.models import ForeignKey, Model
 from django.db.models.deletion import DatabaseOnDelete
 
 from raftlog.contrib.beside_default.moving.columns import column_for
+from raftlog.contrib.beside_default.moving.definitions.postgresql import hides_rows
 from raftlog.contrib.beside_default.moving.location import DatabaseView, MoveDirection
 from raftlog.contrib.beside_default.moving.rows import TableRows
-from raftlog.contrib.beside_default.moving.tables import differing_columns, fetch, has_rows, is_movable
+from raftlog.contrib.beside_default.moving.tables import differing_columns, fetch, has_rows, is_movable, quoted
 from raftlog.django_internals.migrations import database_operations
 from raftlog.sql.files import load_sql
 from raftlog.sql.tokens import sqlite_tokens
@@ -40,7 +41,7 @@ def of_engines(direction: MoveDirection) -> Iterator[str]:
 
 
 def of_model(direction: MoveDirection, model: type[Model]) -> Iterator[str]:
-    """What the target's engine cannot store or enforce."""
+    """Name what the target's engine cannot store or enforce."""
     source, target = (connections[database.alias] for database in direction)
     if source.vendor == target.vendor:
         return
@@ -68,20 +69,36 @@ def _is_enforced(constraint: Any, model: type[Model], connection: Any) -> bool:
 
 
 def of_columns(direction: MoveDirection, model: type[Model]) -> Iterator[str]:
+    """Name the columns that only the model has, or only one of its two tables."""
     table = model._meta.db_table
     for database, name in ((direction.source, direction.source.table_with_rows(table)), (direction.target, table)):
         if name in database.tables and (differing := differing_columns(database.alias, name, model)):
             fix = (
                 "Alter it to match the model"
                 if database is direction.source
-                else "Drop it, and run `manage.py migrate`"
+                else "If it has none of your rows, drop it, and run `manage.py migrate` and `manage.py raft move` again"
             )
             columns = ", ".join(differing)
             yield f"The table {name} in {database.alias!r} differs from {model._meta.label} in {columns}. {fix}."
 
 
+def of_row_security(direction: MoveDirection, tables: Collection[str]) -> Iterator[str]:
+    """Name the old tables of which Django's role sees only some rows. The copy would lack the others."""
+    source = direction.source
+    if connections[source.alias].vendor != "postgresql":
+        return
+    for name in filter(None, map(source.table_with_rows, tables)):
+        if hides_rows(source.alias, name):
+            yield (
+                f"Row security may hide rows of {name} in {source.alias!r} from this command. Connect as a role with "
+                "BYPASSRLS. Or connect as the table's owner, run the following there once the site is stopped, and "
+                "force row security on the new table after the move:\n"
+                f"    ALTER TABLE {quoted(source.alias, name)} NO FORCE ROW LEVEL SECURITY;"
+            )
+
+
 def of_dependents(direction: MoveDirection, tables: Collection[str]) -> Iterator[str]:
-    """What stays in the source, and would follow an old table to its new name or fail without it."""
+    """Name what stays in the source, and would follow an old table to its new name or fail without it."""
     alias = direction.source.alias
     if (vendor := connections[alias].vendor) not in ENGINES:
         return
@@ -89,18 +106,19 @@ def of_dependents(direction: MoveDirection, tables: Collection[str]) -> Iterator
     # E018 makes a model drop its constraint to the other database, in a migration that may not have run yet.
     of_models = {model._meta.db_table for model in apps.get_models(include_auto_created=True) if is_movable(model)}
     found = _dependents_on_sqlite(alias) if vendor == "sqlite" else fetch(alias, _SQL["postgresql_dependents"])
-    for kind, name, own_table, used in sorted(set(found)):
+    for kind, name, own_table, used, drop_sql in sorted(set(found)):
         is_expected = kind == "foreign key" and own_table in of_models
         if used.lower() in old and own_table.lower() not in old and not is_expected:
             yield (
-                f"The {kind} {name} in {alias!r} uses {used}, which will no longer have the rows. Drop it there, and "
-                f"create it in {direction.target.alias!r} if you need it."
+                f"The {kind} {name} in {alias!r} uses {used}, which will no longer have the rows. Create it in "
+                f"{direction.target.alias!r} if you need it, and drop it in {alias!r}"
+                + (f":\n    {drop_sql};" if drop_sql else ", by rebuilding its table.")
             )
 
 
 def _dependents_on_sqlite(alias: str) -> list[tuple[Any, ...]]:
     in_code = [
-        (kind, name, own_table, token.text.lower())
+        (kind, name, own_table, token.text.lower(), f"DROP {kind.upper()} {quoted(alias, name)}")
         for kind, name, own_table, sql in fetch(alias, _SQL["sqlite_views_and_triggers"])
         for token in sqlite_tokens(sql)
     ]
@@ -108,7 +126,7 @@ def _dependents_on_sqlite(alias: str) -> list[tuple[Any, ...]]:
 
 
 def of_cascades(direction: MoveDirection, replaced: Collection[type[Model]]) -> Iterator[str]:
-    """Replacing the rows of migrations deletes them, and the database would pass that on to other tables."""
+    """Name the models to which the database would cascade when the move deletes the rows of migrations."""
     for model in replaced:
         for relation in model._meta.get_fields(include_hidden=True):
             child: Any = relation.related_model
@@ -123,10 +141,10 @@ def of_cascades(direction: MoveDirection, replaced: Collection[type[Model]]) -> 
 def _may_have_rows(direction: MoveDirection, model: type[Model]) -> bool:
     target, table = direction.target, model._meta.db_table
     with local_reads():
-        return (table in target.tables and has_rows(target.alias, table)) or has_code_to_run(target, model)
+        return (table in target.tables and has_rows(target.alias, table)) or _has_code_to_run(target, model)
 
 
-def has_code_to_run(target: DatabaseView, model: type[Model]) -> bool:
+def _has_code_to_run(target: DatabaseView, model: type[Model]) -> bool:
     """Return whether `migrate` has yet to run a data migration of the model's app, which may do anything."""
     loader = MigrationLoader(connections[target.alias] if target.tables else None)
     return any(
@@ -138,7 +156,7 @@ def has_code_to_run(target: DatabaseView, model: type[Model]) -> bool:
 
 
 def of_values(direction: MoveDirection, model: type[Model]) -> Iterator[str]:
-    """This reads all rows."""
+    """Name the first values that the target would refuse or change. This reads all rows."""
     rows = TableRows(model, direction.source.alias, direction.target.alias)
     table = direction.source.table_with_rows(model._meta.db_table)
     assert table is not None
@@ -147,7 +165,7 @@ def of_values(direction: MoveDirection, model: type[Model]) -> Iterator[str]:
 
 
 def of_keys(direction: MoveDirection, model: type[Model], moving: Collection[type[Model]]) -> Iterator[str]:
-    """A key across the databases has no constraint, so its row may be gone when the move restores the constraint."""
+    """Name the first foreign keys whose rows are gone. Across the databases they had no constraint to prevent that."""
     source, target = direction
     rows, table = TableRows(model, source.alias, target.alias), source.table_with_rows(model._meta.db_table)
     assert table is not None

@@ -127,7 +127,7 @@ class TableRows:
     # Writing
 
     def insert(self, values: Sequence[Row]) -> None:
-        """Call this in a transaction of the target. Raises RefusedValue."""
+        """Insert the rows in the target, on which the caller has begun a transaction. Raises RefusedValue."""
         limit = connections[self._target].features.max_query_params or MAX_PARAMETERS
         for rows in batched(self.parameters(values), max(1, limit // len(self._columns))):
             if self._error_of_inserting(rows) is not None:

@@ -17,13 +17,13 @@ _APP: Final = "raftlog.probe"  # of a row in django_migrations, which exists onl
 
 
 class FindInDefault(NodeRequest[bool], frozen=True, tag="find_in_default"):
-    """The answer is whether the node's `default` has the probe with this name."""
+    """Asks a node whether its `default` has the probe with this name."""
 
     name: str
 
 
 class DefaultProbe:
-    """The node's side."""
+    """Answers FindInDefault in the node."""
 
     @FindInDefault.handler
     def find(self, request: FindInDefault) -> bool:

@@ -24,7 +24,10 @@ from raftlog.utils.staleness import local_reads
 
 
 def refuse_skipped_changes(direction: MoveDirection, plan: list[tuple[Migration, bool]], migrated: Apps) -> None:
-    """Call this before a database is migrated, with its plan and the models that it has so far. Raises CommandError."""
+    """Raise CommandError if a migration would miss rows that have not been moved.
+
+    Call this before a database is migrated, with its plan and the models that it has so far.
+    """
     source = direction.source
     tables = source.tables if plan else set()
     old = defaultdict(list)
@@ -70,7 +73,7 @@ def _hints_of(operation: Operation, model: type[Model], source: str) -> dict[str
 
 
 def _keeps_column(operation: FieldOperation, model: type[Model]) -> bool:
-    """This allows the change that a relation to a model that stays needs."""
+    """Return whether the operation keeps the field's column, as the change of a relation to a model that stays does."""
     if not isinstance(operation, migrations.AlterField):
         return False
     field = operation.field.clone()
@@ -83,6 +86,6 @@ def _has_unmoved_rows(direction: MoveDirection, table: str) -> bool:
 
 
 def _applied_migrations(alias: str) -> Container[tuple[str, str]]:
-    """The plan may be that of the other database, which may be new."""
+    """Return this database's applied migrations. The plan may be that of the other database, which may be new."""
     with local_reads():
         return MigrationRecorder(connections[alias]).applied_migrations()

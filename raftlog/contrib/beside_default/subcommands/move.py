@@ -8,6 +8,9 @@ content types or permissions move, the missing ones are created.
 The old tables get the suffix _moved, and lose their constraints to the other tables. Drop them once you no longer need
 them. After an interruption, run the command again.
 
+The old tables' definitions are compared with the new ones'. A loss that changes results or access, such as that of a
+constraint, a policy or a grant, stops the move. Any other, such as that of a plain index, is listed.
+
 --dry-run names whatever would stop the move, including each value that the other engine would refuse or change. Run it
 with the new code before `migrate`, while the site still runs. It also creates, migrates and removes two scratch
 databases, as a test run would, and names a migration that fails there.
@@ -16,6 +19,7 @@ examples:
   manage.py raft move --dry-run
   manage.py raft move
   manage.py raft move --keep shop.Product --noinput
+  manage.py raft move --leave-behind shop_product.reporting
 """
 
 import os
@@ -35,6 +39,7 @@ from rich.table import Table
 
 from raftlog.client.routing import routing_only
 from raftlog.conf import Settings, current_settings
+from raftlog.contrib.beside_default.moving.findings import Findings, collect_findings
 from raftlog.contrib.beside_default.moving.location import LocalCopy, MoveDirection
 from raftlog.contrib.beside_default.moving.move import create_new_tables, move_tables, resume_interrupted
 from raftlog.contrib.beside_default.moving.new_code import add_worker_argument, try_new_code, warn_of_plain_blocks
@@ -74,6 +79,14 @@ def add_arguments(parser: CommandParser) -> None:
         metavar="APP.MODEL",
         help="copy nothing for these models, and keep the rows that they have in the database that the router names",
     )
+    parser.add_argument(
+        "--leave-behind",
+        nargs="+",
+        action="extend",
+        default=[],
+        metavar="TABLE.NAME",
+        help="move although the new table lacks these definitions of the old one, such as a policy or a role's grants",
+    )
     add_noinput_argument(parser)
     add_worker_argument(parser)
 
@@ -108,11 +121,11 @@ def try_out(settings: Settings, options: dict[str, Any], output: Output) -> None
         refuse_skipped_migrations(directions[alias])
     kept = find_kept(options["keep"], models)
     plans = [plan_move(directions[alias], found, kept) for alias, found in models.items()]
-    findings = try_new_code(models, output)
-    show_or_refuse(settings, plans, output, is_dry_run=True, failures=findings.failures)
-    output.line(findings.conclusion() if plans else NOTHING_TO_MOVE)
-    described = {each.model._meta.label: describe(plan, each) for plan in plans for each in plan.moves}
-    output.result({"models": described, "warnings": findings.warnings})
+    trial = try_new_code(models, output)
+    findings = show_or_refuse(settings, plans, options, output, failures=trial.failures)
+    output.line(trial.conclusion() if plans else NOTHING_TO_MOVE)
+    planned = {each.model._meta.label: describe(plan, each) for plan in plans for each in plan.moves}
+    output.result({"models": planned, "warnings": trial.warnings, **findings.as_json()})
 
 
 def move(settings: Settings, options: dict[str, Any], output: Output) -> None:
@@ -125,7 +138,7 @@ def move(settings: Settings, options: dict[str, Any], output: Output) -> None:
     kept = find_kept(options["keep"], models)
     if not models:
         output.line("Nothing else is to be moved." if resumed else NOTHING_TO_MOVE)
-        output.result({"models": {}})
+        output.result({"models": {}, **Findings().as_json()})
         remind_of_backups(settings, list(resumed), output)
         return
     directions = [MoveDirection.to(alias) for alias in models]
@@ -137,7 +150,8 @@ def move(settings: Settings, options: dict[str, Any], output: Output) -> None:
     for alias, found in created.items():
         if note := describe_skipped_sql(alias, found):
             output.note(note)
-    show_or_refuse(settings, [plan_move(MoveDirection.to(alias), models[alias], kept) for alias in models], output)
+    plans = [plan_move(MoveDirection.to(alias), models[alias], kept) for alias in models]
+    findings = show_or_refuse(settings, plans, options, output)
     warn_of_plain_blocks(models, output)
     try:
         confirm(output, "Move these models, and rename their old tables?", options)
@@ -150,7 +164,7 @@ def move(settings: Settings, options: dict[str, Any], output: Output) -> None:
     for alias, found in models.items():
         with output.progress("copying", counts=PERCENT) as on_progress:
             results |= move_tables(alias, found, kept, on_progress)
-    report(results, output)
+    report(results, findings, output)
     remind_of_backups(settings, [*resumed, *models], output)
 
 
@@ -189,7 +203,7 @@ def applied_models(alias: str) -> Apps:
 
 
 def refuse_skipped_migrations(direction: MoveDirection) -> None:
-    """Raise what `migrate` would."""
+    """Raise the CommandError that `migrate` would raise for a migration that misses the old rows."""
     alias = direction.source.alias
     executor = MigrationExecutor(connections[alias])
     plan = executor.migration_plan(executor.loader.graph.leaf_nodes())
@@ -198,16 +212,23 @@ def refuse_skipped_migrations(direction: MoveDirection) -> None:
 
 
 def show_or_refuse(
-    settings: Settings, plans: list[Plan], output: Output, *, is_dry_run: bool = False, failures: Collection[str] = ()
-) -> None:
-    reasons = [reason for plan in plans for reason in reasons_against(plan, is_dry_run=is_dry_run)]
+    settings: Settings, plans: list[Plan], options: dict[str, Any], output: Output, *, failures: Collection[str] = ()
+) -> Findings:
+    """Print the plans and what they change. If anything prevents them, raise CommandError with all that was found."""
+    findings = collect_findings(plans, options["leave_behind"])
+    reasons = [reason for plan in plans for reason in reasons_against(plan, is_dry_run=options["dry_run"])]
     if any(plan.direction.target.alias == DEFAULT_DB_ALIAS and plan.copied() for plan in plans):
         reasons += reasons_against_returning(settings)
-    reasons += failures
+    reasons += [*findings.refusals, *failures]
     if reasons:
-        raise CommandError("\n".join(["No rows were moved:", *reasons]))
+        warnings = ["", "The following would not stop the move:", *findings.warnings] if findings.warnings else []
+        raise CommandError("\n".join(["No rows were moved:", *reasons, *warnings]))
     for plan in plans:
         output.show(render_plan(plan))
+    for warning in findings.warnings:
+        for line in warning.splitlines():
+            output.line(line, style="yellow")
+    return findings
 
 
 def render_plan(plan: Plan) -> Table:
@@ -228,12 +249,12 @@ def describe(plan: Plan, move: TableMove) -> dict[str, Any]:
     return {"to": target.alias, "rows": move.old_rows, "plan": text}
 
 
-def report(moved: dict[TableMove, str | None], output: Output) -> None:
+def report(moved: dict[TableMove, str | None], findings: Findings, output: Output) -> None:
     results = {
         each.model._meta.label: {"copied": each.old_rows if each.action is Action.COPY else 0, "old_table": name}
         for each, name in moved.items()
     }
-    output.result({"models": results})
+    output.result({"models": results, **findings.as_json()})
     output.show(
         table(["model", "rows copied", "old table"], [[label, *each.values()] for label, each in results.items()])
     )
