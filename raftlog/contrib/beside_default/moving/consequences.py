@@ -14,7 +14,7 @@ _ENGINE_CHANGES: Final = {
         "iexact, icontains, istartswith and iendswith will ignore case only in ASCII, so 'über' no longer finds "
         "'Über'. Upper() and Lower() will leave other letters unchanged, also in a unique constraint.",
         "contains, startswith and endswith will ignore case in ASCII, so 'a' also finds 'A'.",
-        "Texts will be ordered and compared by code point, with 'Z' before 'a', instead of by the database's collation.",
+        "Texts will be ordered and compared by code point, with 'Z' before 'a', instead of by a collation.",
         "NULL will come first in ascending order, instead of last.",
         "regex and iregex will use Python's syntax. JSONField's contains and contained_by, distinct() with fields, and "
         "the lookups of django.contrib.postgres will fail.",

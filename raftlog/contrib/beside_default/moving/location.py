@@ -116,7 +116,7 @@ class LocalCopy(DatabaseView):
 
 
 def _exists(alias: str) -> bool:
-    """Return whether this is a database of its own. `default` may be missing, or be an alias of the replicated one."""
+    """Return whether the database exists. `default` may be missing, or be a second alias of the replicated one."""
     if alias != DEFAULT_DB_ALIAS:
         return True
     default = connections[alias]

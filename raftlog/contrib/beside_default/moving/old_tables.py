@@ -32,7 +32,7 @@ _REFERENCE: Final = re.compile(r' REFERENCES "([^"]+)" \("[^"]+"\)[A-Z ]* DEFERR
 def begin_leaving(direction: MoveDirection, tables: Collection[str]) -> None:
     """Rename those of the tables that an interrupted move has not renamed."""
     source, token = direction.source, secrets.token_hex(4)
-    # With the name of a model's table, even of one in the other database, the old table would be taken for that model's.
+    # An old table with the name of a model's table, even of one in the other database, would be taken for that model's.
     existing = connections[source.alias].introspection.table_names(include_views=True)
     taken = {name.lower() for name in (*existing, *_tables_of(apps.get_models(include_auto_created=True)))}
     leaving = []

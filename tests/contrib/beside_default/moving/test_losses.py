@@ -75,7 +75,8 @@ OPTIONAL = {
     "ALTER TABLE shop_ticket SET (fillfactor = 70)": "storage parameter fillfactor",
     "ALTER TABLE shop_ticket ALTER size SET STATISTICS 500": "statistics target of the column size",
     "COMMENT ON TABLE shop_ticket IS 'by hand'": "comment",
-    "CREATE FUNCTION total() RETURNS bigint LANGUAGE sql AS 'SELECT count(*) FROM shop_ticket'": "use in the function total",
+    "CREATE FUNCTION ids() RETURNS bigint LANGUAGE sql AS 'SELECT id FROM shop_ticket'": "use in the function ids",
+    "ALTER TABLE shop_ticket ALTER email SET (n_distinct = 5)": "setting of the column email",
 }
 
 
@@ -231,13 +232,14 @@ def test_a_definition_with_the_same_name_must_have_the_same_effect(tmp_path):
 def test_the_way_back_gives_advice_that_can_be_followed_and_names_the_scheduled_calls(tmp_path):
     index = "CREATE UNIQUE INDEX one_per_email ON shop_ticket (lower(email))"
     with stock_project(tmp_path) as project:
-        begin(project, [index])
+        project.define(TICKET)
+        project.manage("makemigrations")
         project.add_migration("0002_index", "0001_initial", f"migrations.RunSQL({index!r})")
+        begin(project)
         project.write("shop/commands.py", "from raftlog import command\n@command\ndef expire() -> None:\n    pass\n")
         project.run(f"""
             from datetime import timedelta
             from shop.commands import expire
-            connection.cursor().execute("INSERT INTO django_migrations VALUES (NULL, 'shop', '0002_index', '2020-01-01')")
             call_command(*{DRY_RUN})
             call_command("migrate")
             call_command(*{MOVE})

@@ -34,6 +34,14 @@ def is_declared(definition: Definition, model: type[Model], alias: str) -> bool:
     return field is not None and _is_of_field(definition, field, alias)
 
 
+def _is_of_field(definition: Definition, field: Any, alias: str) -> bool:
+    if definition.kind == "check constraint":
+        return _is_check_of_field(definition, field, alias)
+    if definition.kind == "foreign key":
+        return _is_key_of_field(definition, field)
+    return _is_of_column(definition, field, alias)
+
+
 def is_in_meta(definition: Definition, model: type[Model]) -> bool:
     names = {each.name for each in (*model._meta.constraints, *model._meta.indexes)}
     return definition.kind in NAMED_KINDS and definition.name in names
@@ -54,7 +62,7 @@ def _unique_columns(model: type[Model]) -> list[set[str]]:
     return [{meta.get_field(name).column for name in group} for group in groups if group]
 
 
-def _is_of_field(definition: Definition, field: Any, alias: str) -> bool:
+def _is_of_column(definition: Definition, field: Any, alias: str) -> bool:
     connection, text = connections[alias], definition.text
     parameters, is_sqlite = field.db_parameters(connection), connection.vendor == "sqlite"
     db_type = parameters["type"] or ""
@@ -75,14 +83,24 @@ def _is_of_field(definition: Definition, field: Any, alias: str) -> bool:
             return text == (parameters.get("collation") or "").lower()
         case "comment":
             return bool(text == field.db_comment)
-        case "check constraint" if parameters["check"]:
-            # PostgreSQL rewrites the condition, but both it and Django give the name this suffix.
-            return text == sqlite.check_text(parameters["check"]) if is_sqlite else definition.name.endswith("_check")
-        case "foreign key" if isinstance(field, ForeignKey):
-            on_delete: Any = field.remote_field.on_delete
-            action = on_delete.operation if isinstance(on_delete, DatabaseOnDelete) else "NO ACTION"
-            return text == foreign_key_text(definition.columns, field.target_field.model._meta.db_table, action)
     return False
+
+
+def _is_check_of_field(definition: Definition, field: Any, alias: str) -> bool:
+    connection = connections[alias]
+    if not (condition := field.db_parameters(connection)["check"]):
+        return False
+    if connection.vendor == "sqlite":
+        return definition.text == sqlite.check_text(condition)
+    return definition.name.endswith("_check")  # PostgreSQL rewrites the condition, but it and Django use this suffix
+
+
+def _is_key_of_field(definition: Definition, field: Any) -> bool:
+    if not isinstance(field, ForeignKey):
+        return False
+    on_delete: Any = field.remote_field.on_delete
+    action = on_delete.operation if isinstance(on_delete, DatabaseOnDelete) else "NO ACTION"
+    return definition.text == foreign_key_text(definition.columns, field.target_field.model._meta.db_table, action)
 
 
 def is_serial(definition: Definition, field: Any) -> bool:

@@ -35,6 +35,10 @@ LEFT JOIN pg_attrdef ON (adrelid, adnum) = (attrelid, attnum)
 LEFT JOIN pg_collation ON pg_collation.oid = attcollation
 CROSS JOIN format_type(atttypid, atttypmod) AS full_type
 CROSS JOIN pg_get_expr(adbin, adrelid) AS expression
+-- ALTER COLUMN … SET documents only n_distinct and n_distinct_inherited. Any other option is the server's own.
+CROSS JOIN array_to_string(
+    ARRAY(SELECT option FROM unnest(attoptions) AS option WHERE starts_with(option, 'n_distinct') ORDER BY 1), ', '
+) AS settings
 CROSS JOIN LATERAL (VALUES
     ('type', true, {{ type_family }}, 'essential',
         format('TYPE %%1$s USING %%2$I::%%1$s', full_type, attname), NULL),
@@ -53,8 +57,7 @@ CROSS JOIN LATERAL (VALUES
                           ELSE 'EXTENDED' END, NULL),
     ('compression', attcompression <> '', attcompression::text, 'optional',
         'SET COMPRESSION ' || CASE attcompression WHEN 'l' THEN 'lz4' ELSE 'pglz' END, NULL),
-    ('setting', attoptions IS NOT NULL, attoptions::text, 'optional',
-        format('SET (%%s)', array_to_string(attoptions, ', ')), NULL)
+    ('setting', settings <> '', settings, 'optional', format('SET (%%s)', settings), NULL)
 ) AS part (kind, is_present, text, importance, added, removed)
 WHERE part.is_present
 UNION ALL

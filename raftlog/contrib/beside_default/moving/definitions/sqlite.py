@@ -75,7 +75,7 @@ def _clauses(sql: str) -> Iterator[Definition]:
     for part in _split_at_commas(words.tokens[start + 1 : end - 1]):
         yield from _clauses_of_part(part, sql)
     for option in _split_at_commas(words.tokens[end:]):
-        name = " ".join(option)
+        name = _normalized(option.tokens).upper()
         yield Definition("option", name, name, Importance.OPTIONAL if name == "WITHOUT ROWID" else Importance.ESSENTIAL)
 
 
