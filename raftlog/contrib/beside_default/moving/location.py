@@ -134,7 +134,7 @@ class MoveDirection(NamedTuple):
 
     @classmethod
     def to(cls, alias: str, replicated: type[DatabaseView] = DatabaseView) -> MoveDirection:
-        """Return the direction whose target is `alias`. `replicated` is the class that reads the replicated database."""
+        """Return the direction to `alias`. `replicated` is the class that reads the replicated database."""
         sides = DatabaseView(DEFAULT_DB_ALIAS), replicated(current_settings().database)
         return cls(*reversed(sides)) if alias == DEFAULT_DB_ALIAS else cls(*sides)
 

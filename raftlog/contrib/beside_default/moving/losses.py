@@ -22,7 +22,7 @@ from django.db.migrations.loader import MigrationLoader
 from django.db.models import ForeignKey, Model
 
 from raftlog.contrib.beside_default.moving.definitions import declared, postgresql, sqlite
-from raftlog.contrib.beside_default.moving.definitions.definition import Definition, Importance
+from raftlog.contrib.beside_default.moving.definitions.definition import Definition, Importance, referenced_table
 from raftlog.contrib.beside_default.moving.location import MoveDirection
 from raftlog.contrib.beside_default.moving.returning import returning_models
 from raftlog.contrib.beside_default.moving.tables import fetch
@@ -30,6 +30,13 @@ from raftlog.django_internals.migrations import database_operations
 
 _DECLARATIVE_OPERATIONS: Final = ("django.db.migrations.operations.models", "django.db.migrations.operations.fields")
 _KEYS: Final = ("primary key", "unique constraint")
+_FIRST_KINDS: Final = (
+    "type of the column",
+    "collation of the column",
+    "NOT NULL constraint of the column",
+    *_KEYS,
+    "index",
+)
 # The kinds that both engines have, and that can be written again in the other one's SQL under the same name.
 _PORTABLE_KINDS: Final = (*declared.NAMED_KINDS, "trigger", "default of the column", "expression of the column")
 
@@ -69,9 +76,10 @@ class _Comparison:
         new = _read(self._target.alias, table) if table in self._target.tables else None
         lost: defaultdict[tuple[str, str], list[Definition]] = defaultdict(list)  # a role may have several privileges
         for old in map(self._with_former_names, _read(self._source.alias, old_table)):
-            if not _is_given_up(old, model) and not self._is_kept(old, model, new):
+            if not _is_given_up(old, model, self._staying_tables) and not self._is_kept(old, model, new):
                 lost[old.kind, old.name].append(old)
-        for key in sorted(lost):
+        # Between engines, the only SQL is that which drops, and that must run in the opposite order.
+        for key in sorted(lost, key=_order_of_creation, reverse=not self._is_one_engine):
             yield self._describe(model, lost[key], new)
 
     def _with_former_names(self, definition: Definition) -> Definition:
@@ -84,6 +92,10 @@ class _Comparison:
                 create_sql=tuple(retired.sub(table, sql) for sql in definition.create_sql),
             )
         return definition
+
+    @cached_property
+    def _staying_tables(self) -> set[str]:
+        return {model._meta.db_table for model in MoveDirection(self._target, self._source).routed_models()}
 
     # Comparing
 
@@ -129,7 +141,7 @@ class _Comparison:
         problem = f"{subject} {'differs' if differs else 'is missing'} in {target!r}"
         # If the new table has what the model declares, the model has decided.
         is_essential = any(each.importance is Importance.ESSENTIAL for each in lost) and not (is_declared and differs)
-        if new is None and (migration := self._unapplied_migration_with(first, table)):
+        if migration := self._unapplied_migration_with(first, table):
             problem, is_essential = f"{problem}, unless {migration} creates it there", False
         create_sql = self._create_sql(lost, namesakes if differs else [])
         return Loss(
@@ -232,11 +244,20 @@ def _text_of(sql: object) -> str:
     return " ".join(map(_text_of, sql)) if isinstance(sql, list | tuple) else str(sql)
 
 
-def _is_given_up(old: Definition, model: type[Model]) -> bool:
+def _order_of_creation(key: tuple[str, str]) -> tuple[int, str, str]:
+    """Sort a kind and a name so that each definition comes after those that it may need."""
+    kind, name = key
+    return _FIRST_KINDS.index(kind) if kind in _FIRST_KINDS else len(_FIRST_KINDS), kind, name
+
+
+def _is_given_up(old: Definition, model: type[Model], staying_tables: set[str]) -> bool:
     """Return whether nobody needs to be told that this definition stays behind."""
     field = declared.field_of(old, model)
-    if old.kind == "foreign key":  # E018 asks for this change, whose migration has skipped the old table
-        return isinstance(field, ForeignKey) and not field.db_constraint
+    if old.kind == "foreign key":
+        # E018 asks for a relation without a constraint, or for a plain field. That migration skips the old table.
+        if isinstance(field, ForeignKey):
+            return not field.db_constraint
+        return old.is_deferred and referenced_table(old) in staying_tables  # Django's own keys are deferred
     if old.kind.endswith(" of the column") and field is None:  # refusals.py names the column itself
         return True
     return old.importance is Importance.IMPLICIT

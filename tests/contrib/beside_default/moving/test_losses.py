@@ -47,6 +47,9 @@ class Ticket(models.Model):
 class Urgent(Ticket):
     pass
 
+class Shelf(models.Model):
+    above = models.ForeignKey("self", models.DB_CASCADE, null=True)
+
 class Pair(models.Model):
     pk = models.CompositePrimaryKey("right", "left")
     left, right = models.IntegerField(), models.IntegerField()
@@ -184,6 +187,28 @@ def test_rows_that_row_security_hides_are_not_left_behind(tmp_path):
         text = project.manage(*DRY_RUN, "--leave-behind", "shop_ticket.row_security", code=1)
 
     assert "Row security may hide rows of shop_ticket" in text
+
+
+@pytest.mark.parametrize("old", VENDORS)
+def test_a_relation_that_has_become_a_plain_field_stops_no_move(tmp_path, old):
+    with stock_project(tmp_path, old) as project:
+        begin(project, models=f"{TICKET}    owner = models.ForeignKey('auth.User', models.CASCADE, null=True)")
+        project.define(f"{TICKET}    owner = models.IntegerField(null=True, db_column='owner_id', db_index=True)")
+
+        assert "of shop_ticket" not in project.run(f"call_command('makemigrations'); call_command(*{DRY_RUN})")
+
+
+@pytest.mark.postgresql
+def test_a_key_that_an_earlier_django_has_created_is_no_loss(tmp_path):
+    statements = [
+        "DROP TABLE shop_ticket",
+        "CREATE TABLE shop_ticket (id serial PRIMARY KEY, email varchar(50), size integer)",
+    ]
+    with stock_project(tmp_path, "postgresql", "postgresql") as project:
+        begin(project, statements)
+        program = f"call_command(*{DRY_RUN}); call_command('migrate'); call_command(*{MOVE})"
+
+        assert "of shop_ticket" not in project.run(program)
 
 
 def test_the_clauses_of_an_sqlite_table_stay_behind_only_by_name(tmp_path):

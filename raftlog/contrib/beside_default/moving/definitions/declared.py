@@ -1,6 +1,7 @@
 """Says which of a table's definitions its model declares. Django gives those to a new table on either engine."""
 
-from typing import Any
+import re
+from typing import Any, Final
 
 from django.db import connections
 from django.db.models import ForeignKey, Model, UniqueConstraint
@@ -10,7 +11,7 @@ from raftlog.contrib.beside_default.moving.definitions import postgresql, sqlite
 from raftlog.contrib.beside_default.moving.definitions.definition import Definition, foreign_key_text
 
 # The kinds that Meta.constraints and Meta.indexes create.
-NAMED_KINDS = ("check constraint", "exclusion constraint", "unique constraint", "index")
+NAMED_KINDS: Final = ("check constraint", "exclusion constraint", "unique constraint", "index")
 
 
 def is_declared(definition: Definition, model: type[Model], alias: str) -> bool:
@@ -25,7 +26,7 @@ def is_declared(definition: Definition, model: type[Model], alias: str) -> bool:
             return set(definition.columns) in _unique_columns(model)
         case "index":
             indexed = [{field.column} for field in meta.local_concrete_fields if field.db_index or field.unique]
-            return set(definition.columns) in indexed
+            return set(definition.columns) in indexed or _is_spatial_index(definition, model)
         case "comment":
             return bool(meta.db_table_comment)
         case "tablespace":
@@ -52,6 +53,11 @@ def field_of(definition: Definition, model: type[Model]) -> Any:
     return next((field for field in model._meta.local_concrete_fields if (field.column,) == definition.columns), None)
 
 
+def _is_spatial_index(index: Definition, model: type[Model]) -> bool:
+    columns = [field.column for field in model._meta.local_concrete_fields if getattr(field, "spatial_index", False)]
+    return any(re.match(rf' USING gist \((st_convexhull\()?"?{re.escape(str(each))}\b', index.text) for each in columns)
+
+
 def _unique_columns(model: type[Model]) -> list[set[str]]:
     meta: Any = model._meta
     groups = [
@@ -68,7 +74,8 @@ def _is_of_column(definition: Definition, field: Any, alias: str) -> bool:
     db_type = parameters["type"] or ""
     match definition.kind.removesuffix(" of the column"):
         case "type":
-            return text == (sqlite.type_text(db_type) if is_sqlite else postgresql.type_text(alias, db_type))
+            expected = sqlite.type_text(db_type) if is_sqlite else postgresql.type_text(alias, db_type)
+            return expected in (text, None)
         case "size":
             return text == postgresql.size_text(db_type)
         case "NOT NULL constraint":

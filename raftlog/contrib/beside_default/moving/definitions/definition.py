@@ -22,8 +22,13 @@ class Definition:
     columns: tuple[str, ...] = ()
     create_sql: tuple[str, ...] = ()  # empty if no statement adds it to an existing table
     drop_sql: tuple[str, ...] = ()  # empty if no statement removes it
+    is_deferred: bool = False  # whether a constraint is checked only at the commit
 
 
 def foreign_key_text(columns: tuple[str, ...], table: str, on_delete: str, on_update: str = "NO ACTION") -> str:
     """Return the text of a foreign key, which is the same for both engines."""
     return f"({', '.join(columns)}) REFERENCES {table} ON DELETE {on_delete} ON UPDATE {on_update}"
+
+
+def referenced_table(foreign_key: Definition) -> str:
+    return foreign_key.text.partition(") REFERENCES ")[2].rpartition(" ON DELETE ")[0]

@@ -3,7 +3,7 @@
 import re
 from typing import Any, Final
 
-from django.db import DEFAULT_DB_ALIAS, DatabaseError, connections
+from django.db import DEFAULT_DB_ALIAS, DatabaseError, ProgrammingError, connections
 
 from raftlog.apply.administration import administration_of
 from raftlog.contrib.beside_default.moving.definitions.definition import Definition, Importance
@@ -22,7 +22,8 @@ def read(alias: str, table: str) -> list[Definition]:
 
 def _definition(kind: str, name: str, text: str, importance: str, columns: Any, create: Any, drop: Any) -> Definition:
     create_sql, drop_sql = (tuple(filter(None, statements or ())) for statements in (create, drop))
-    return Definition(kind, name, text, Importance(importance), tuple(columns or ()), create_sql, drop_sql)
+    is_deferred = any(sql.endswith(" INITIALLY DEFERRED") for sql in create_sql)
+    return Definition(kind, name, text, Importance(importance), tuple(columns or ()), create_sql, drop_sql, is_deferred)
 
 
 def of_any_new_table(alias: str) -> list[Definition]:
@@ -36,9 +37,16 @@ def of_any_new_table(alias: str) -> list[Definition]:
         return []
 
 
-def type_text(alias: str, db_type: str) -> str:
-    """Return the text that read() gives to the type of a column that was declared with `db_type`."""
-    return str(fetch(alias, _SQL["type_text"], [db_type])[0][0])
+def type_text(alias: str, db_type: str) -> str | None:
+    """Return the text that read() gives to the type of a column that was declared with `db_type`.
+
+    Return None if that is not just a type, as with a custom field's "serial" or "text COLLATE …".
+    """
+    try:
+        text: str | None = fetch(alias, _SQL["type_text"], [db_type])[0][0]
+    except ProgrammingError:
+        return None
+    return text
 
 
 def size_text(db_type: str) -> str:

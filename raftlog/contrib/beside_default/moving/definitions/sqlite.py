@@ -25,13 +25,14 @@ _AFFINITIES: Final = {
 
 
 def read(alias: str, table: str) -> list[Definition]:
-    clauses = list(_clauses(fetch(alias, _SQL["table"], [table])[0][0]))
+    sql = fetch(alias, _SQL["table"], [table])[0][0]
+    clauses = list(_clauses(sql))
     collations = {each.name: each.text for each in clauses if each.kind == "collation of the column"}
     return [
         *_columns(alias, table),
         *clauses,
         *_indexes(alias, table, collations),
-        *_foreign_keys(alias, table),
+        *_foreign_keys(alias, table, _deferred_columns(sql)),
         *_triggers(alias, table),
     ]
 
@@ -136,12 +137,22 @@ def _unique_index_sql(alias: str, table: str, keys: Sequence[Sequence[str]]) -> 
     return f"CREATE UNIQUE INDEX {quoted(alias, name)} ON {quoted(alias, table)} ({columns})"
 
 
-def _foreign_keys(alias: str, table: str) -> Iterator[Definition]:
+def _deferred_columns(sql: str) -> set[str]:
+    """Return the columns of a CREATE TABLE statement that have a deferred foreign key, in lower case."""
+    words = Words(sqlite_tokens(sql))
+    start = words.find(("(",))
+    parts = _split_at_commas(words.tokens[start + 1 : words.behind_parentheses(start) - 1])
+    return {part.text(0) for part in parts if part.has(("INITIALLY",), ("DEFERRED",))}
+
+
+def _foreign_keys(alias: str, table: str, deferred: set[str]) -> Iterator[Definition]:
     rows = fetch(alias, _SQL["foreign_keys"], [table])
     for (_, referenced, on_delete, on_update), group in groupby(rows, key=lambda row: row[:-1]):
         columns = tuple(row[-1] for row in group)
         text = foreign_key_text(columns, referenced, on_delete, on_update)
-        yield Definition("foreign key", ",".join(columns), text, columns=columns)
+        yield Definition(
+            "foreign key", ",".join(columns), text, columns=columns, is_deferred=columns[0].lower() in deferred
+        )
 
 
 def _triggers(alias: str, table: str) -> Iterator[Definition]:
