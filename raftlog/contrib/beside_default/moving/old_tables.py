@@ -113,7 +113,7 @@ def free_names(direction: MoveDirection, tables: Collection[str], migrated: Apps
                 for kind, name in fetch(alias, _SQL["sqlite_named_parts"], [old]):
                     cursor.execute(f"DROP {kind} {quoted(alias, name)}")
             elif connection.vendor == "postgresql":
-                for kind, name in fetch(alias, _SQL["postgresql_named_parts"], [quoted(alias, old)] * 2):
+                for kind, name in fetch(alias, _SQL["postgresql_named_parts"], [quoted(alias, old)] * 3):
                     unused = truncate_name(f"{old}_{secrets.token_hex(4)}", connection.ops.max_name_length())
                     cursor.execute(f"ALTER {kind} {name} RENAME TO {quoted(alias, unused)}")
 

@@ -16,4 +16,8 @@ UNION ALL
 SELECT 'SEQUENCE', c.oid::regclass::text
 FROM pg_depend d
 JOIN pg_class c ON d.classid = 'pg_class'::regclass AND c.oid = d.objid AND c.relkind = 'S'
-WHERE d.refclassid = 'pg_class'::regclass AND d.refobjid = %s::regclass;
+WHERE d.refclassid = 'pg_class'::regclass AND d.refobjid = %s::regclass
+UNION ALL
+SELECT 'STATISTICS', format('%%s.%%I', stxnamespace::regnamespace, stxname)
+FROM pg_statistic_ext
+WHERE stxrelid = %s::regclass;

@@ -135,6 +135,12 @@ def test_one_run_names_every_loss_and_its_sql_keeps_it(tmp_path):
 
         assert "of shop_ticket" not in moved
 
+        project.replicate()  # the old table in `default` still has all these names
+        back = project.run(f"call_command('migrate'); call_command(*{MOVE})", code=1)
+        assert [name for name in ESSENTIAL.values() if f"The {name} of shop_ticket" not in back] == []
+        returned = project.run(execute("default", advised_sql(back, "default")) + f"call_command(*{MOVE})")
+        assert "of shop_ticket" not in returned
+
 
 @pytest.mark.postgresql
 def test_what_sqlite_cannot_have_is_dropped_with_the_advised_sql(tmp_path):
