@@ -19,7 +19,7 @@ from typing import Final
 from django.db import connections
 from django.db.migrations import RunSQL
 from django.db.migrations.loader import MigrationLoader
-from django.db.models import ForeignKey, Model
+from django.db.models import Model
 
 from raftlog.contrib.beside_default.moving.definitions import declared, postgresql, sqlite
 from raftlog.contrib.beside_default.moving.definitions.definition import Definition, Importance, referenced_table
@@ -62,7 +62,8 @@ def find_losses(direction: MoveDirection, models: Iterable[type[Model]]) -> Iter
 
 
 def _read(alias: str, table: str) -> list[Definition]:
-    return (sqlite if connections[alias].vendor == "sqlite" else postgresql).read(alias, table)
+    read = sqlite.read if connections[alias].vendor == "sqlite" else postgresql.read
+    return read(alias, table)
 
 
 class _Comparison:
@@ -255,7 +256,7 @@ def _is_given_up(old: Definition, model: type[Model], staying_tables: set[str]) 
     field = declared.field_of(old, model)
     if old.kind == "foreign key":
         # E018 asks for a relation without a constraint, or for a plain field. That migration skips the old table.
-        if isinstance(field, ForeignKey):
+        if field is not None and field.is_relation:
             return not field.db_constraint
         return old.is_deferred and referenced_table(old) in staying_tables  # Django's own keys are deferred
     if old.kind.endswith(" of the column") and field is None:  # refusals.py names the column itself
