@@ -112,7 +112,9 @@ def drop_unused(alias: str, created: list[type[Model]]) -> None:
     """Undo create_missing() for a move that was not confirmed."""
     if not created:
         return
-    tables = {model._meta.db_table for model in apps.get_models(include_auto_created=True) if _owner(model) in created}
+    labels = {model._meta.label for model in created}  # these are the migrations' models
+    models = apps.get_models(include_auto_created=True)
+    tables = {model._meta.db_table for model in models if _owner(model)._meta.label in labels}
     with connections[alias].schema_editor() as editor:
         for model in created:
             editor.delete_model(model)

@@ -27,7 +27,6 @@ from collections.abc import Collection
 from io import StringIO
 from typing import Any
 
-from django.apps import apps
 from django.apps.registry import Apps
 from django.core.management import call_command
 from django.core.management.base import CommandError, CommandParser
@@ -141,12 +140,15 @@ def move(settings: Settings, options: dict[str, Any], output: Output) -> None:
         output.result({"models": {}, **Findings().as_json()})
         remind_of_backups(settings, list(resumed), output)
         return
-    directions = [MoveDirection.to(alias) for alias in models]
     if reason := describe_unapplied(aliases):
-        for direction in directions:  # the migration may need these tables, which `migrate` does not create
+        # The migration may need these tables, which `migrate` does not create.
+        for direction in map(MoveDirection.to, models):
             create_new_tables(direction, returning_models(direction), applied_models(direction.target.alias))
         raise CommandError(reason)
-    created = {each.target.alias: create_new_tables(each, models[each.target.alias], apps) for each in directions}
+    created = {  # from the migrations' models, whose columns have the order that `migrate` would give them
+        alias: create_new_tables(MoveDirection.to(alias), found, applied_models(alias))
+        for alias, found in models.items()
+    }
     for alias, found in created.items():
         if note := describe_skipped_sql(alias, found):
             output.note(note)

@@ -44,9 +44,8 @@ def move(labels, source, target, stock, *, is_refused=False):
     if not is_refused:
         for model in all_models():
             found, expected = observe(model, target), observe(model, stock)
-            assert {
-                name: (found.get(name), value) for name, value in expected.items() if found.get(name) != value
-            } == {}
+            differing = {name: (found.get(name), value) for name, value in expected.items() if found.get(name) != value}
+            assert not differing, differing
         assert tags(target).create().pk > 3  # that key belonged to a deleted row
         tags(target).latest("pk").delete()
     return errors
