@@ -57,6 +57,6 @@ def install_rules() -> None:
     if apps.is_installed("django.contrib.admin"):
         surround_actions(writes.admin_action)
         admin_relations.avoid_joins(relations.are_apart)
-        admin_relations.surround_forms(change_forms.change_form)
+        admin_relations.surround_forms(change_forms.change_form, change_forms.bulk_deletion)
         formsets.on_form.append(change_forms.on_form_of_formset)
         atomic_blocks.before_joining_block.append(change_forms.before_joining_block)

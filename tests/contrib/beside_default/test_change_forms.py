@@ -125,6 +125,30 @@ assert counts() == [1, 4, 2]
     run(tmp_path, program)
 
 
+def test_deleting_the_selected_local_objects_may_write_a_replicated_row(tmp_path):
+    program = """
+from django.db.models.signals import post_delete
+
+def on_delete(instance, **kwargs):
+    Book.objects.create()
+    if instance.note == "fails":
+        raise KeyError
+
+def delete(*keys):
+    return client.post("/shop/visit/", {"action": "delete_selected", "_selected_action": keys, "post": "yes"})
+
+shelf = Shelf.objects.create()
+Visit.objects.bulk_create(Visit(pk=pk, shelf=shelf, note=note) for pk, note in enumerate(["fails", "", ""], 1))
+post_delete.connect(on_delete, Visit)
+with pytest.raises(KeyError):
+    delete(1, 2, 3)
+assert counts() == [1, 0, 3]
+assert delete(2, 3).status_code == 302
+assert counts() == [1, 2, 1]
+"""
+    run(tmp_path, program)
+
+
 def test_the_removal_of_an_expired_cache_key_need_not_be_rolled_back(tmp_path):
     program = """
 from django.core.cache.backends.db import DatabaseCache

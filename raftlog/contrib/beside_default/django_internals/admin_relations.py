@@ -29,15 +29,22 @@ def avoid_joins(are_apart: AreApart) -> None:
     _fetch_keys_of_filter(are_apart)
 
 
-def surround_forms(manager: Manager) -> None:
-    """Surround the views in which the admin saves a form in a transaction of its own. Call this once."""
+def surround_forms(manager: Manager, of_deletion: Manager) -> None:
+    """Surround the views in which the admin saves or deletes objects in a transaction of its own. Call this once.
+
+    Args:
+        of_deletion: Surrounds the confirmed action "Delete selected", in which only QuerySet.delete() is atomic.
+    """
     ModelAdmin.changeform_view = _surrounded(ModelAdmin.changeform_view, manager)  # type: ignore[method-assign]
     ModelAdmin.delete_view = _surrounded(ModelAdmin.delete_view, manager)  # type: ignore[method-assign]
 
-    def for_edits_only(model: type[Model], request: HttpRequest) -> AbstractContextManager[None]:
-        return manager(model, request) if "_save" in request.POST else nullcontext()  # an action is not atomic
+    def of_list(model: type[Model], request: HttpRequest) -> AbstractContextManager[None]:
+        if "_save" in request.POST:
+            return manager(model, request)
+        is_deletion = request.POST.get("action") == "delete_selected" and request.POST.get("post")
+        return of_deletion(model, request) if is_deletion else nullcontext()  # other actions are not atomic
 
-    ModelAdmin.changelist_view = _surrounded(ModelAdmin.changelist_view, for_edits_only)  # type: ignore[method-assign]
+    ModelAdmin.changelist_view = _surrounded(ModelAdmin.changelist_view, of_list)  # type: ignore[method-assign]
 
 
 def _surrounded(view: Callable[..., Any], manager: Manager) -> Any:

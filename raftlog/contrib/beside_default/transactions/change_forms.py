@@ -6,7 +6,7 @@ a conflict or a failover can fail.
 """
 
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from contextvars import ContextVar
 from typing import Any, Final
 
@@ -42,6 +42,14 @@ def change_form(model: type[Model], request: HttpRequest) -> Iterator[None]:
                 stack.enter_context(transaction.atomic(using=DEFAULT_DB_ALIAS))
                 stack.enter_context(admin_action())
         yield
+
+
+def bulk_deletion(model: type[Model], request: HttpRequest) -> AbstractContextManager[None]:
+    """Give the deletion of selected local objects the transactions of their delete page.
+
+    Django sends its signals inside a transaction on `default`, in which a receiver's replicated write would be refused.
+    """
+    return change_form(model, request) if _is_in_default(model) else nullcontext()
 
 
 def on_form_of_formset(model: type[Model]) -> None:
