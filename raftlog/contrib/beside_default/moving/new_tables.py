@@ -109,7 +109,7 @@ def create_missing(direction: MoveDirection, waiting: set[str], migrated: Apps) 
 
 
 def drop_unused(alias: str, created: list[type[Model]]) -> None:
-    """Undo create_missing() for a move that was not confirmed."""
+    """Undo create_missing() for a move that was refused or not confirmed."""
     if not created:
         return
     labels = {model._meta.label for model in created}  # these are the migrations' models

@@ -23,7 +23,8 @@ examples:
 """
 
 import os
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
 from io import StringIO
 from typing import Any
 
@@ -66,6 +67,10 @@ FRESH_READS = True
 NOTHING_TO_MOVE = "Every model's rows are where the router sends it, so there is nothing to move."
 
 type Models = dict[str, list[type[Model]]]  # by the alias of their target
+
+
+class DefinitionsMissing(CommandError):
+    """A refusal after which the new tables must stay, so that the user can add what they lack."""
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -152,15 +157,11 @@ def move(settings: Settings, options: dict[str, Any], output: Output) -> None:
     for alias, found in created.items():
         if note := describe_skipped_sql(alias, found):
             output.note(note)
-    plans = [plan_move(MoveDirection.to(alias), models[alias], kept) for alias in models]
-    findings = show_or_refuse(settings, plans, options, output)
-    warn_of_plain_blocks(models, output)
-    try:
+    with dropping_if_stopped(created):
+        plans = [plan_move(MoveDirection.to(alias), models[alias], kept) for alias in models]
+        findings = show_or_refuse(settings, plans, options, output)
+        warn_of_plain_blocks(models, output)
         confirm(output, "Move these models, and rename their old tables?", options)
-    except CommandError, KeyboardInterrupt:  # this may be the earlier release, whose processes would use the tables
-        for alias, found in created.items():
-            drop_unused(alias, found)
-        raise
 
     results: dict[TableMove, str | None] = {}
     for alias, found in models.items():
@@ -168,6 +169,19 @@ def move(settings: Settings, options: dict[str, Any], output: Output) -> None:
             results |= move_tables(alias, found, kept, on_progress)
     report(results, findings, output)
     remind_of_backups(settings, [*resumed, *models], output)
+
+
+@contextmanager
+def dropping_if_stopped(created: Models) -> Iterator[None]:
+    """Drop the new tables if the move is refused or not confirmed. The earlier release's processes would use them."""
+    try:
+        yield
+    except DefinitionsMissing:
+        raise
+    except CommandError, KeyboardInterrupt:
+        for alias, found in created.items():
+            drop_unused(alias, found)
+        raise
 
 
 def remind_of_backups(settings: Settings, targets: list[str], output: Output) -> None:
@@ -224,7 +238,8 @@ def show_or_refuse(
     reasons += [*findings.refusals, *failures]
     if reasons:
         warnings = ["", "The following would not stop the move:", *findings.warnings] if findings.warnings else []
-        raise CommandError("\n".join(["No rows were moved:", *reasons, *warnings]))
+        refusal = DefinitionsMissing if findings.refusals else CommandError
+        raise refusal("\n".join(["No rows were moved:", *reasons, *warnings]))
     for plan in plans:
         output.show(render_plan(plan))
     for warning in findings.warnings:

@@ -63,6 +63,13 @@ def test_nor_does_a_migration_of_that_release_or_a_move_that_is_not_confirmed(pr
     assert project.evaluate(NAMES) == ["kept", "seed"]
 
 
+def test_nor_does_a_move_that_is_refused(project):
+    project.run("connections['replicated'].cursor().execute('CREATE VIEW names AS SELECT name FROM shop_key')")
+    project.replicate()
+    assert "No rows were moved" in project.manage("raft", "move", "--noinput", code=1)
+    assert project.evaluate(HOLDERS) == ["replicated"]
+
+
 def test_a_migration_that_needs_the_table_says_how_to_get_it(project):
     project.replicate()
     project.add_migration(
