@@ -198,6 +198,24 @@ def test_a_role_without_createdb_learns_what_was_not_checked(postgresql_project)
     assert "Nothing prevents" not in text
 
 
+@pytest.mark.postgresql
+def test_a_migration_that_needs_a_superuser_is_not_taken_for_a_failure(postgresql_project):
+    add_old_migration(postgresql_project, "editor.execute('CREATE PUBLICATION everything FOR ALL TABLES')")
+    role = f"raftlog_test_{os.getpid()}_creating"
+    administer(f"CREATE ROLE {role} LOGIN CREATEDB PASSWORD 'plain' IN ROLE pg_read_all_data")
+    administer(f"GRANT SET ON PARAMETER session_replication_role TO {role}")
+    try:
+        postgresql_project.append(
+            "project_settings.py", f"for each in DATABASES.values(): each.update(USER={role!r}, PASSWORD='plain')"
+        )
+        text = postgresql_project.manage(*DRY_RUN)
+    finally:
+        administer(f"DROP OWNED BY {role}; DROP ROLE {role}")
+
+    assert "the migration shop.0002_seed needs a privilege that the role lacks" in text
+    assert "Nothing prevents" not in text
+
+
 @contextlib.contextmanager
 def paused_dry_run(project):
     """Yield a dry run whose worker is in the middle of a migration, the worker's pid, and their directory."""

@@ -5,7 +5,7 @@ import traceback
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, BinaryIO
+from typing import Any, BinaryIO, Final
 
 import msgspec
 from django.apps import apps
@@ -31,6 +31,8 @@ from raftlog.contrib.beside_default.moving.scratch.messages import (
 from raftlog.contrib.beside_default.moving.scratch.surroundings import confine_to
 from raftlog.contrib.beside_default.whole_database import WHOLE_DATABASE
 from raftlog.django_internals.migrations import call_before
+
+_INSUFFICIENT_PRIVILEGE: Final = "42501"  # PostgreSQL's SQLSTATE
 
 
 def run_job(encoded: str) -> None:
@@ -101,8 +103,8 @@ class ScratchWorker:
         modules = {frame.f_globals.get("__name__") for frame, _ in traceback.walk_tb(error.__traceback__)}
         migration = self._migration if MigrationExecutor.__module__ in modules else None
         subject = f"the migration {migration}" if migration else "`migrate` or a receiver of its signals"
-        if refusal := _refusal_behind(error):
-            return ScratchResult(warnings=[not_checked(f"{subject} {refusal}")])
+        if reason := _limit_behind(error):
+            return ScratchResult(warnings=[not_checked(f"{subject} {reason}")])
         if migration is None:
             fix = "A receiver that writes to a model must return unless `using` is router.db_for_write(model)"
         elif is_installed(apps.get_app_config(migration.app_label).path):
@@ -120,10 +122,18 @@ class ScratchWorker:
         self._pipe.write(msgspec.json.encode(message) + b"\n")
 
 
-def _refusal_behind(error: BaseException | None) -> OutsideScratch | None:
-    while error is not None and not isinstance(error, OutsideScratch):
+def _limit_behind(error: BaseException | None) -> str:
+    """Say which limit of the dry run has caused the error, or return "" if the project's code has.
+
+    An administrator may have created an extension in the real database, and the tests may have a superuser.
+    """
+    while error is not None:
+        if isinstance(error, OutsideScratch):
+            return str(error)
+        if getattr(error, "sqlstate", None) == _INSUFFICIENT_PRIVILEGE:
+            return f"needs a privilege that the role lacks ({_first_line(error)})"
         error = error.__context__
-    return error
+    return ""
 
 
 def _first_line(error: BaseException) -> str:
