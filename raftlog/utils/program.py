@@ -7,12 +7,13 @@ import functools
 import os
 import shutil
 import sys
+import traceback
 from pathlib import Path
 from typing import Final
 
 from django.apps import apps
 from django.conf import settings as django_settings
-from django.core.management import get_commands
+from django.core.management import ManagementUtility, get_commands
 from django.db import DEFAULT_DB_ALIAS
 
 from raftlog.utils import hints
@@ -27,6 +28,16 @@ def argv() -> list[str]:
     is not included, so pass DJANGO_SETTINGS_MODULE too.
     """
     return list(_find()[1])
+
+
+def argv_for_subprocess() -> list[str]:
+    """Return argv(), but the running program only if Django is parsing its command line further up the stack.
+
+    A script that uses call_command() may take a command's name too, as in `deploy.py migrate`, and must not run again.
+    """
+    callers = (frame.f_locals.get("self") for frame, _ in traceback.walk_stack(None))
+    is_manager = any(isinstance(each, ManagementUtility) and each.argv[1:2] == sys.argv[1:2] for each in callers)
+    return argv() if is_manager else list(_of_project()[1])
 
 
 def name() -> str:
@@ -56,6 +67,10 @@ def _in_use() -> tuple[str, tuple[str, ...]]:
         if script.is_file():
             is_executable = script.suffix != ".py" and os.access(script, os.X_OK)
             return script.name, (str(script),) if is_executable else (sys.executable, str(script))
+    return _of_project()
+
+
+def _of_project() -> tuple[str, tuple[str, ...]]:
     base = Path(getattr(django_settings, "BASE_DIR", None) or ".").absolute()
     for script in (base / DEFAULT, base.parent / DEFAULT, Path(DEFAULT).absolute()):
         if os.path.isfile(script):

@@ -104,6 +104,21 @@ def test_a_migration_that_needs_the_old_table_is_named(any_project):
     assert not list((any_project.directory / "temporary").iterdir())
 
 
+def test_a_script_that_calls_the_dry_run_is_not_started_again(project):
+    script = f"""
+        import sys, django
+        from django.core.management import call_command
+        assert sys.argv[1:] == ["check"], "started again"
+        django.setup()
+        call_command(*{DRY_RUN})
+    """
+    project.write("deploy.py", script)
+
+    text = project.run("import subprocess, sys; subprocess.run([sys.executable, 'deploy.py', 'check'], check=True)")
+
+    assert "Nothing prevents this move" in text
+
+
 def test_a_receiver_that_fails_is_not_taken_for_the_last_migration(project):
     project.append(
         "shop/models.py",

@@ -70,7 +70,7 @@ def _run_worker(
 
 def _start(job: ScratchJob, printed: IO[bytes]) -> subprocess.Popen[bytes]:
     return subprocess.Popen(
-        [*program.argv(), "raft", "move", "--dry-run", OPTION, msgspec.json.encode(job).decode()],
+        [*program.argv_for_subprocess(), "raft", "move", "--dry-run", OPTION, msgspec.json.encode(job).decode()],
         env=os.environ | {"PYTHONPATH": os.pathsep.join(sys.path)},  # for --pythonpath
         stdin=subprocess.DEVNULL,
         stdout=printed,
