@@ -3,7 +3,9 @@
 import contextlib
 import sqlite3
 import sys
+import weakref
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, override
 
@@ -25,6 +27,7 @@ from raftlog.backends.sqlite3.locks.connection_lock import fork_lock
 from raftlog.backends.transaction import State
 from raftlog.client.node_log import NodeLog, log_for
 from raftlog.client.transaction_log import TransactionLog
+from raftlog.django_internals.transactions import blocks_of_test_case, commits_manually, open_blocks
 from raftlog.exceptions.database import DatabaseLocked, DatabaseMissing, TransactionConflict, TransactionNotProposed
 from raftlog.raft.log.access import make_database
 from raftlog.utils import forks
@@ -37,6 +40,14 @@ forks.imports_first.add("raftlog.backends.sqlite3.opening")  # which sets up the
 APPLY_BUSY_TIMEOUT_MS: Final = 5_000  # how long SQLite waits for a lock before apply reports the database unavailable
 
 require(stock.DatabaseWrapper, "_close", "_cursor", "_savepoint_commit", "_savepoint_rollback")
+
+
+def _is_in_test_case(reference: weakref.ref[DatabaseWrapper]) -> bool:
+    """Return whether a TestCase has begun the connection's transaction, and will therefore roll it back."""
+    wrapper = reference()
+    if wrapper is None or not (blocks := blocks_of_test_case(wrapper)):
+        return False
+    return blocks[0] is open_blocks(wrapper)[0] and not commits_manually(wrapper)
 
 
 class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
@@ -76,6 +87,8 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
     def connect(self) -> None:
         super().connect()
         opening.wrappers.add(self)
+        # The raw connection may outlive this object in the idle pool, and must not keep it alive.
+        self.local_transaction.is_of_test_case = partial(_is_in_test_case, weakref.ref(self))
         # Settings made by signal handlers and init_command do not count, because every connection gets them.
         self.connection.has_own_settings = False
 

@@ -6,7 +6,7 @@ application's own authorizer first. Rule: host's write lock.
 """
 
 import sqlite3
-from collections.abc import Mapping
+from collections.abc import Container
 from typing import Final
 
 from raftlog.apply.transactions.table_schema import OWN_TABLES, OWN_TRIGGER_PREFIX
@@ -64,7 +64,7 @@ class Authorizer:
         # The modules of the virtual tables that this transaction created. Transaction._reset() clears this.
         self.modules: set[str] = set()
         # The tables that have capture triggers, and the tables that the statement writes to although they have none.
-        self._captured_tables: Mapping[str, int] = {}
+        self._captured_tables: Container[str] = ()
         self.missing_triggers: set[str] = set()
         # Tables whose rows are not captured. SQLite itself ensures that only their modules write to the `shadows`.
         self.virtual_tables: VirtualTables = NO_VIRTUAL_TABLES
@@ -72,7 +72,7 @@ class Authorizer:
         self.refusal = ""
 
     def allow_captured_writes(
-        self, info: StatementInfo, captured_tables: Mapping[str, int], virtual_tables: VirtualTables
+        self, info: StatementInfo, captured_tables: Container[str], virtual_tables: VirtualTables
     ) -> None:
         """Let the next statement write to the tables that have capture triggers, and to virtual tables."""
         self.preparing = info

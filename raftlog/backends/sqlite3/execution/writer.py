@@ -3,7 +3,7 @@
 The row changes of INSERT, UPDATE and DELETE are captured. Schema statements and large statements are recorded as SQL,
 which every host runs.
 
-Rules: order of changes, captured or refused, schema entries, large statements, additions.
+Rules: order of changes, captured or refused, schema entries, large statements, additions, test cases.
 """
 
 import sqlite3
@@ -53,6 +53,7 @@ class Writer:
         self._captured_before = 0
         self._counted_before = 0
         self._has_partial_changes = False  # whether the last statement has failed without undoing its changes
+        self._is_exempt = False  # whether the running statement needs no capture triggers (capture/exemptions.py)
         self.changed_rows = 0  # what the last statement adds to Connection.total_changes
 
     def write(self, cursor: GuardedCursor, parameter_sets: list[Parameters], info: WriteInfo, *, is_many: bool) -> None:
@@ -74,7 +75,8 @@ class Writer:
         transaction = self._transaction
         start = len(transaction.capture.sink.changes)
         may_replay = info.may_be_large and not is_many and not info.sets_sequence
-        self.capture(cursor, parameter_sets, info, is_many=is_many, may_replay=may_replay)
+        may_exempt = transaction.prepare_for_test_case() and not self._has_no_triggers(info)
+        self.capture(cursor, parameter_sets, info, is_many=is_many, may_replay=may_replay, may_exempt=may_exempt)
         # An UPDATE such as `n = n + 1` can be replicated as an addition, which avoids conflicts. That helps only an
         # optimistic transaction, because there are no conflicts under the cluster's write lock.
         may_be_addition = transaction.cluster_lock.is_optimistic and not is_many
@@ -115,13 +117,14 @@ class Writer:
         *,
         is_many: bool,
         may_replay: bool = False,
+        may_exempt: bool = False,
     ) -> None:
         """Run a writing statement, and discard any captured changes that SQLite undoes.
 
         The authorizer refuses a statement that writes to tables without capture triggers. The triggers are then
         installed and the statement is retried. With `may_replay`, a statement that changes too many rows is stopped,
         and then run again and recorded as SQL. If that would be unsafe, the statement is captured again without the
-        limit.
+        limit. With `may_exempt`, no triggers are installed unless capturing could make the statement fail.
         """
         transaction = self._transaction
         authorizer = transaction.authorizer
@@ -130,13 +133,15 @@ class Writer:
         transaction.dependencies.read_set.before_change(transaction.read_ahead)
         with transaction.internal():
             needs_recursion = capture.before_write(info)
+            self._is_exempt = may_exempt and capture.exemptions.may_exempt(info)
         self._changes_before_execution = len(sink.changes)
         self._has_partial_changes = False
         while True:
             self._captured_before = len(sink.changes)
             self._counted_before = transaction.connection.changes_in_sqlite
-            sink.rows_left = large_statements.LARGE_ROWS if may_replay else None
-            authorizer.allow_captured_writes(info, capture.installed, capture.schema.virtual_tables)
+            sink.rows_left = large_statements.LARGE_ROWS if may_replay and not self._is_exempt else None
+            writable = capture.exemptions.tables if self._is_exempt else capture.installed
+            authorizer.allow_captured_writes(info, writable, capture.schema.virtual_tables)
             try:
                 with self._recursive_triggers() if needs_recursion else nullcontext():
                     self._execute(cursor, parameter_sets, info, is_many=is_many)
@@ -153,7 +158,7 @@ class Writer:
                 may_replay = False
                 if self._replay_large(cursor, parameter_sets[0], info):
                     break
-            self._install_triggers(authorizer.missing_triggers)
+            self._prepare_tables(authorizer.missing_triggers)
         if transaction.tables_to_check is not None:
             transaction.tables_to_check |= info.writes
 
@@ -175,7 +180,8 @@ class Writer:
     ) -> None:
         transaction = self._transaction
         sql = info.sql
-        if self._has_no_triggers(info):
+        transaction.has_exempt_rows |= self._is_exempt
+        if self._is_exempt or self._has_no_triggers(info):
             # SQLite consults the authorizer only when preparing a statement, and prepared statements are cached by
             # their text. A plain sqlite3.Cursor could therefore run the same SQL later without being refused, and no
             # trigger would notice the write. The comment gives this statement a different text.
@@ -231,9 +237,13 @@ class Writer:
         with self._transaction.internal():
             return any(action.writes_on_update for table in tables for action in capture.schema.actions_on(table))
 
-    def _install_triggers(self, tables: set[str]) -> None:
+    def _prepare_tables(self, tables: set[str]) -> None:
+        """Install the triggers of tables that the authorizer has refused, or find out whether they are exempt."""
         transaction = self._transaction
         with transaction.internal():
+            if self._is_exempt:
+                self._is_exempt = transaction.capture.exemptions.add_tables(tables)
+                return
             for table in sorted(tables):
                 try:
                     transaction.capture.install(table)
@@ -252,6 +262,8 @@ class Writer:
         changed = transaction.connection.changes_in_sqlite - self._counted_before
         self.changed_rows = changed
         if captured >= changed or self._has_no_triggers(info):
+            return
+        if self._is_exempt and info.writes:  # without `writes`, the authorizer has been replaced
             return
         with transaction.internal():
             # A virtual table writes to its shadow tables during any statement, so only the statement's own rows count.

@@ -22,6 +22,21 @@ class InlineTransaction(Transaction):
         """Every commit is in this database."""
         return Freshness.ALL_TABLES
 
+    def prepare_for_test_case(self) -> bool:
+        """Return whether a TestCase will roll this writing transaction back, and if so, stop recording its reads."""
+        if not self.is_of_test_case():
+            return False
+        self._is_sole_writer = True  # it keeps the host's write lock until it ends
+        self.dependencies.read_set.is_recording = False
+        return True
+
+    def _commit_changes(self, *, is_single_statement: bool) -> None:
+        """Commit through the log, unless the entry would lack rows because a TestCase has run COMMIT itself."""
+        if self.has_exempt_rows:
+            self.commit_locally()
+        else:
+            super()._commit_changes(is_single_statement=is_single_statement)
+
     def _watch_hosts_write_lock(self) -> None:
         """Do nothing, because no node is waiting for the lock."""
 

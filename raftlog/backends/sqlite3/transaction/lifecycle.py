@@ -120,6 +120,10 @@ class Transaction(BaseTransaction):
         self.runs_commands = False
         # Whether this is the connection of the node or its worker. DatabaseWrapper and SQLiteGroup set this.
         self.belongs_to_node = False
+        # Returns whether a TestCase has begun the open transaction. DatabaseWrapper sets this.
+        self.is_of_test_case: Callable[[], bool] = lambda: False
+        # Whether a statement may have changed rows without capturing them (rule: test cases).
+        self.has_exempt_rows = False
 
     # raftlog's own statements
 
@@ -270,6 +274,10 @@ class Transaction(BaseTransaction):
             raise
         self.capture.sink.clear(enabled=True)
         self.state = State.WRITING
+
+    def prepare_for_test_case(self) -> bool:
+        """Return whether the next write may skip the capture of its rows, which only a test database allows."""
+        return False
 
     def write_under_lock(self, *, is_schema_lock: bool = False) -> None:
         """Start or continue writing under the cluster's write lock. Raises like start_writing()."""
@@ -434,7 +442,7 @@ class Transaction(BaseTransaction):
         return lost(apply_result.reason) if is_conflict and self.cluster_lock.rules_out_conflicts else error
 
     def commit_locally(self) -> None:
-        """Commit a writing transaction to this host's database. Only the ApplyingInterceptor may do that."""
+        """Commit a writing transaction to this host's database. Only apply and a TestCase may do that."""
         self.sqlite.commit()
         self.capture.committed()
         self._abandon()
@@ -479,6 +487,7 @@ class Transaction(BaseTransaction):
         self.pausing.clear()
         self.is_immediate = False
         self._is_sole_writer = False
+        self.has_exempt_rows = False
         self.group = None
         self.sqlite.defers_foreign_keys = False
         self.cluster_lock.release()
