@@ -447,3 +447,9 @@ def test_a_query_may_be_composed_with_psycopg_or_be_bytes(django_db_blocker):
         for query in (sql.SQL("SELECT 7 AS {}").format(sql.Identifier("total")), b"SELECT 7"):
             cursor.execute(query)
             assert cursor.fetchall() == [(7,)]
+
+
+def test_commands_in_a_test_case_need_no_capture_triggers(replicated_inline):
+    add_item.propose(name="tea", stock=5)
+    assert Item.objects.get().stock == 5
+    assert not connection.local_transaction.capture.installed
