@@ -1,11 +1,10 @@
 """Runs a statement that may change many rows, and replicates a large one as SQL instead (rule: large statements).
 
-The statement first runs in a savepoint, with a limit on its rows. If the capture triggers report that the statement
-exceeds the limit, the statement is rolled back and restarted without capture. If other hosts might get other rows from
-the SQL, the statement is restarted with capture and without the limit.
+The statement first runs in a savepoint, with a low limit on its rows, so that a small one needs no further message. If
+the capture triggers report that it exceeds that limit, it is rolled back, and its rows are counted. A large statement
+is then restarted without capture. If other hosts might get other rows from the SQL, it is restarted with capture.
 """
 
-import re
 from contextlib import suppress
 from typing import Final
 
@@ -21,9 +20,11 @@ from raftlog.backends.postgresql.capture.replayable import as_replay
 from raftlog.backends.postgresql.capture.triggers import MANY_ROWS
 from raftlog.backends.postgresql.catalog.settings import query
 from raftlog.backends.postgresql.catalog.table_schema import Schema
+from raftlog.backends.postgresql.execution import row_count
 from raftlog.backends.postgresql.execution.call import NO_RESULT, Call, raise_if_not_captured
 from raftlog.backends.postgresql.sessions.aborting import abort_on_error
 from raftlog.backends.postgresql.sessions.session import Session
+from raftlog.backends.postgresql.sql.session_effects import NO_EFFECTS
 from raftlog.backends.postgresql.sql.statements import WriteInfo
 from raftlog.backends.postgresql.transaction.lifecycle import Transaction
 from raftlog.sql import large_statements
@@ -36,6 +37,26 @@ _END_LIMIT: Final = ("RELEASE raftlog_large", "SET LOCAL raftlog.rows_left = ''"
 _UNDO: Final = "ROLLBACK TO raftlog_large; RELEASE raftlog_large"
 # Without statistics, the planner expects a condition to select one row in this many.
 _DEFAULT_SELECTIVITY: Final = 200
+FIRST_ROWS: Final = 100  # after which a statement is stopped, so that its rows can be counted
+MAX_REMEMBERED: Final = 1_000  # _with_many_rows is emptied at this size
+
+# The statements that changed more than FIRST_ROWS rows when they last ran, and are therefore counted at once. The set
+# is only a hint, so threads share it without a lock.
+_with_many_rows: set[str] = set()
+
+
+def had_many_rows(sql: str) -> bool:
+    return sql in _with_many_rows
+
+
+def note_rows(sql: str, rows: int) -> None:
+    """Remember whether a statement that may be large has changed more than FIRST_ROWS rows."""
+    if rows <= FIRST_ROWS:
+        _with_many_rows.discard(sql)
+        return
+    if len(_with_many_rows) >= MAX_REMEMBERED:
+        _with_many_rows.clear()
+    _with_many_rows.add(sql)
 
 
 def row_limit(rows: int) -> str:
@@ -80,6 +101,14 @@ def _may_change_many_rows(schema: Schema, call: Call, info: WriteInfo) -> bool:
 
 
 def run(transaction: Transaction, call: Call) -> None:
+    """Run a statement for which may_be_large() holds."""
+    if not _run_unless_large(transaction, call) and not _replicate_as_sql(transaction, call):
+        call.run_in(transaction.session)
+    note_rows(call.sql, call.cursor.rowcount)
+
+
+def _run_unless_large(transaction: Transaction, call: Call) -> bool:
+    """Run the statement with capture. Returns False, having changed nothing, if it is large."""
     current = transaction.current
     session = current.session
     # Once raftlog has released a savepoint of its own, a rollback to an outer one no longer wakes the sessions that
@@ -87,29 +116,37 @@ def run(transaction: Transaction, call: Call) -> None:
     # raftlog's savepoint if the planner expects the statement to be small.
     if current.pending.savepoints and _is_planned_small(session, call):
         call.run_in(session)
-        return
+        return True
 
-    try:
-        _run_with_limit(session, call)
-        return
-    except psycopg.Error as error:
-        if error.sqlstate != MANY_ROWS:
-            raise
-    transaction.execute_internally("; ".join(["ROLLBACK TO raftlog_large", *_END_LIMIT]))
-
-    if not _replicate_as_sql(transaction, call):
-        call.run_in(session)
+    # A rollback does not undo an effect on the session, such as an advisory lock, so that is repeated only if need be.
+    if call.info.effects == NO_EFFECTS:
+        if not had_many_rows(call.sql) and _run_within(transaction, call, FIRST_ROWS):
+            return True
+        if row_count.is_large(session, call.merged_sql()):
+            return False
+    return _run_within(transaction, call, large_statements.LARGE_ROWS)
 
 
 def _is_planned_small(session: Session, call: Call) -> bool:
-    (plan,) = session.run(f"EXPLAIN {call.merged_sql()}")
-    estimates = [int(rows) for (line,) in plan for rows in re.findall(r" rows=(\d+) width", line)]
-    return max(estimates, default=0) * _DEFAULT_SELECTIVITY < large_statements.LARGE_ROWS
+    _cost, rows = row_count.planned(session.run(f"EXPLAIN {call.merged_sql()}")[0])
+    return rows * _DEFAULT_SELECTIVITY < large_statements.LARGE_ROWS
 
 
-def _run_with_limit(session: Session, call: Call) -> None:
+def _run_within(transaction: Transaction, call: Call, limit: int) -> bool:
+    """Run the statement with capture. If it changes more rows than `limit`, undo it and return False."""
+    try:
+        _run_with_limit(transaction.session, call, limit)
+    except psycopg.Error as error:
+        if error.sqlstate != MANY_ROWS:
+            raise
+        transaction.execute_internally("; ".join(["ROLLBACK TO raftlog_large", *_END_LIMIT]))
+        return False
+    return True
+
+
+def _run_with_limit(session: Session, call: Call, limit: int) -> None:
     """Run a statement in a savepoint, which remains if the error is MANY_ROWS."""
-    begin_limit = f"SAVEPOINT raftlog_large; {row_limit(large_statements.LARGE_ROWS)}"
+    begin_limit = f"SAVEPOINT raftlog_large; {row_limit(limit)}"
     if call.can_share_message and not call.info.is_rewritten:
         call.cursor.use_session(session)
         try:

@@ -80,7 +80,7 @@ def _is_candidate(call: Call) -> bool:
     info = call.info
     if info.kind is not StatementKind.WRITE or info.word not in ("INSERT", "UPDATE", "DELETE"):
         return False
-    if call.sql in _unmatched:
+    if call.sql in _unmatched or large_statements.had_many_rows(call.sql):
         return False
     if (
         info.may_pin
@@ -141,6 +141,8 @@ def _send(transaction: Transaction, call: Call) -> bool:
         catalog_guard.raise_if_refused(error)
         if not _is_due_to_the_message(error):
             raise
+        if error.sqlstate == MANY_ROWS and large_statements.may_be_large(session.schema, call):
+            large_statements.note_rows(call.sql, MAX_ROWS)
         return False
     if checks or final.schema_version == session.schema.version:
         return True
