@@ -23,7 +23,7 @@ from raftlog.operations.status.collect import in_directory
 
 
 def check_host(settings: Settings, options: dict[str, Any]) -> HostResults:
-    own_rows = [*connection_rows(settings), *program_rows(settings), *lock_rows(settings)]
+    own_rows = [*connection_rows(settings), *reuse_rows(settings), *program_rows(settings), *lock_rows(settings)]
     server_rows, missing = check_servers(settings, options["timeout"], options["processes"], options["threads"])
     return HostResults(own_rows + server_rows, missing)
 
@@ -39,6 +39,18 @@ def connection_rows(settings: Settings) -> Iterator[Row]:
         yield "direct connection", FAILED if problem else OK, problem or "reaches the same database"
     for subject, remedy in setup_problems:
         yield subject, FAILED, remedy
+
+
+def reuse_rows(settings: Settings) -> Iterator[Row]:
+    """Warn if each request opens a connection, which costs more than on the stock backend."""
+    database = connections[settings.database].settings_dict
+    if database["CONN_MAX_AGE"] == 0 and not database["OPTIONS"].get("pool"):
+        yield (
+            "persistent connections",
+            WARNING,
+            f"DATABASES[{settings.database!r}] has CONN_MAX_AGE 0, so each request opens one or two database sessions. "
+            "Set it to 600, with CONN_HEALTH_CHECKS, or use a pool with OPTIONS['pool'], as you must under ASGI.",
+        )
 
 
 def program_rows(settings: Settings) -> Iterator[Row]:

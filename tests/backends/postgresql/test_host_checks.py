@@ -1,9 +1,11 @@
-"""`raft check-host` runs pg_dump and pg_restore."""
+"""`raft check-host` runs pg_dump and pg_restore, and advises persistent connections."""
 
 import os
+from types import SimpleNamespace
 
 import pytest
 
+from raftlog.backends.postgresql import host_checks
 from raftlog.backends.postgresql.host_checks import program_rows
 from raftlog.operations.host_checks import FAILED, OK, WARNING
 from tests.backends.postgresql.snapshots import SETTINGS, database
@@ -38,3 +40,14 @@ def test_a_missing_pg_dump_fails(tmp_path, monkeypatch):
     [(_, result, text)] = program_rows(SETTINGS)
     assert result == FAILED
     assert "pg_dump is not installed" in text
+
+
+@pytest.mark.parametrize(
+    ("database", "is_advised"),
+    [({}, True), ({"CONN_MAX_AGE": 600}, False), ({"CONN_MAX_AGE": None}, False), ({"OPTIONS": {"pool": True}}, False)],
+)
+def test_a_connection_for_each_request_gets_a_warning(monkeypatch, database, is_advised):
+    connection = SimpleNamespace(settings_dict={"CONN_MAX_AGE": 0, "OPTIONS": {}} | database)
+    monkeypatch.setattr(host_checks, "connections", {"default": connection})
+    rows = list(host_checks.reuse_rows(SimpleNamespace(database="default")))
+    assert [(result, "CONN_MAX_AGE" in detail) for _, result, detail in rows] == [("warning", True)] * is_advised

@@ -13,17 +13,20 @@ EXCEPTION WHEN object_not_in_prerequisite_state THEN
     RETURN false;
 END $$;
 
+-- name: lacks_capture
+-- The condition that pg_class c is a table of the project without all of raftlog's triggers.
+c.relkind = 'r'
+AND c.relpersistence <> 't'
+AND c.relnamespace <> 'raftlog'::regnamespace
+AND (SELECT count(*) FROM pg_trigger WHERE tgrelid = c.oid AND tgname IN ({{ own_trigger_names }}) AND tgenabled = 'A') < 4
+
 -- name: is_uncaptured_write
--- The condition that the transaction, which has locked pg_class c, may have changed its rows without capture.
+-- The condition that the transaction, which has locked such a table c, may have changed its rows.
 --
 -- An exclusive lock resets the counts, and may stand for a TRUNCATE. It is harmless on raftlog's own tables, because
 -- other checks cover those, and on an extension's, whose script every host runs. So is an extension's unlogged table,
 -- and the one in which pg_repack notes the changes to a table that it is rebuilding on this server.
-c.relkind = 'r'
-AND (SELECT count(*) FROM pg_trigger WHERE tgrelid = c.oid AND tgname IN ({{ own_trigger_names }}) AND tgenabled = 'A') < 4
-AND c.relpersistence <> 't'
-AND c.relnamespace <> 'raftlog'::regnamespace
-AND (
+(
     is_exclusive AND c.relname NOT IN ({{ own_table_names }})
     OR pg_stat_get_xact_tuples_inserted(c.oid) + pg_stat_get_xact_tuples_updated(c.oid)
         + pg_stat_get_xact_tuples_deleted(c.oid) > 0
@@ -40,6 +43,8 @@ AND c.oid::regclass::text !~ '^repack\.log_[0-9]+$'
 CREATE OR REPLACE FUNCTION raftlog.transaction_effects(OUT sequences text, OUT counts text)
 {{ options }} AS $$
 DECLARE
+    without_capture oid[];
+    exclusive oid[];
     uncaptured text;
 BEGIN
     WITH locked AS MATERIALIZED (
@@ -74,14 +79,21 @@ BEGIN
             )
             FROM locked
         ),
-        (
-            SELECT min(relation::regclass::text)
+        ARRAY(
+            SELECT relation
             FROM locked
             -- Without OFFSET 0, the planner could scan all of pg_class.
-            WHERE EXISTS (SELECT FROM pg_class c WHERE c.oid = relation AND {{ is_uncaptured_write }} OFFSET 0)
-        )
-    INTO sequences, counts, uncaptured;
+            WHERE EXISTS (SELECT FROM pg_class c WHERE c.oid = relation AND {{ lacks_capture }} OFFSET 0)
+        ),
+        ARRAY(SELECT relation FROM locked WHERE is_exclusive)
+    INTO sequences, counts, without_capture, exclusive;
 
+    -- A new session plans this query only if it is needed.
+    IF cardinality(without_capture) > 0 THEN
+        SELECT min(c.oid::regclass::text) INTO uncaptured
+        FROM pg_class c, LATERAL (SELECT c.oid = ANY (exclusive)) AS lock (is_exclusive)
+        WHERE c.oid = ANY (without_capture) AND {{ is_uncaptured_write }};
+    END IF;
     IF uncaptured IS NOT NULL THEN
         RAISE EXCEPTION USING ERRCODE = '{{ not_capturing }}', MESSAGE = format(
             'the transaction was rolled back, because it has written to table %s, which raftlog does not replicate. '

@@ -125,6 +125,9 @@ def _run_with_prefix(session: Session, call: Call) -> bool:
 
 def note_settings_changed(router: Router, session: Session, info: StatementInfo) -> None:
     """Call this after a statement that may have changed a setting, so that the other session follows."""
+    if isinstance(info, ReadInfo) and info.sets_time_zone:
+        router.time_zone_changed(session)
+        return
     is_certain = info.kind is StatementKind.SESSION or Effect.SETTING in info.effects.flags
     router.settings_changed(session, is_certain=is_certain)
     if info.word in ("RESET", "DISCARD"):

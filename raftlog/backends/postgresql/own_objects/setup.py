@@ -60,10 +60,17 @@ class SessionInfo(NamedTuple):
     idle_timeout: float  # idle_session_timeout, in seconds
 
 
-def describe_session(cursor: psycopg.Cursor) -> SessionInfo:
-    ((schema, database, pid, idle_timeout),) = cursor.execute(_SQL["describe_session"].encode()).fetchall()
-    has_pooler = pid != cursor.connection.pgconn.backend_pid  # a pooler announces a process ID of its own
-    return SessionInfo(schema, database, has_pooler, idle_timeout)
+def describe_session(cursor: psycopg.Cursor, then: str = "") -> SessionInfo:
+    """Ask the server about a new session, usually with one message, which also runs the statements in `then`."""
+    sql = f"{_SQL['describe_session']};{then}".encode(cursor.connection.info.encoding)
+    ((schemas, database_oid, started_at, pid, idle_timeout),) = cursor.execute(sql).fetchall()
+    is_plain = len(schemas) == 1 and not schemas[0].startswith('"')
+    return SessionInfo(
+        project_schema=schemas[0] if is_plain else own_schema(cursor),
+        database=f"{database_oid} {started_at.hex()}",
+        has_pooler=pid != cursor.connection.pgconn.backend_pid,  # a pooler announces a process ID of its own
+        idle_timeout=0.0 if idle_timeout == "0" else cursor.execute(f"SELECT {IDLE_TIMEOUT}".encode()).fetchall()[0][0],
+    )
 
 
 def _make_functions(cursor: psycopg.Cursor, schema: str) -> None:

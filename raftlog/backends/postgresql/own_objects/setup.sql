@@ -75,13 +75,11 @@ coalesce(
 extract(epoch FROM current_setting('idle_session_timeout')::interval)::float
 
 -- name: describe_session
--- Returns the parts of a SessionInfo.
+-- Returns the raw parts of a SessionInfo. Each new connection runs this with empty caches, where every join, sort and
+-- operator costs a tenth of a millisecond or more, so setup.py does the rest.
 SELECT
-    {{ project_schema }},
-    concat_ws(
-        ' ',
-        (SELECT oid FROM pg_database WHERE datname = current_database()),
-        extract(epoch FROM pg_postmaster_start_time())
-    ),
+    ARRAY(SELECT relnamespace::regnamespace::text FROM pg_class WHERE relname = 'raftlog_appliedindex' AND relkind = 'r'),
+    (SELECT oid FROM pg_database WHERE datname = current_database()),
+    timestamptz_send(pg_postmaster_start_time()),
     pg_backend_pid(),
-    {{ idle_timeout }};
+    current_setting('idle_session_timeout');

@@ -185,6 +185,12 @@ class Router:
         self._are_settings_known_to_differ |= is_certain
         self.has_own_state |= is_certain
 
+    def time_zone_changed(self, session: Session) -> None:
+        """Like settings_changed(), for the one setting that a remote session gets anyway when it is opened."""
+        if self._remote is not None:
+            self.settings_changed(session)
+        self.has_own_state = True
+
     def discard_elsewhere(self, session: Session, words: frozenset[str]) -> None:
         """Complete a DISCARD that `session` has run, in the connection's other session. `words` are the statement's.
 
@@ -509,7 +515,7 @@ class Router:
         if address and self._remote is None:
             if self._look_up_primary() != primary:  # connecting to a host that is gone takes seconds
                 raise PrimaryLost("it has been replaced")
-            self._attach(open_remote(type(self.local.connection), self._parameters, address))
+            self._attach(open_remote(self.local.connection, self._parameters, address))
         return self._remote or self.local
 
     def _attach(self, remote: Session) -> None:

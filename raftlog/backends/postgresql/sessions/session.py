@@ -16,6 +16,7 @@ from psycopg.adapt import AdaptersMap, Transformer
 from psycopg.pq import ExecStatus, TransactionStatus
 from psycopg.pq.abc import PGresult
 from psycopg.rows import tuple_row
+from psycopg.sql import quote
 
 from raftlog.backends.postgresql import psycopg_internals
 from raftlog.backends.postgresql.capture.changes import Capture
@@ -49,13 +50,16 @@ class _OwnCursor(psycopg.Cursor[Any]):
 
 
 class Session:
-    """One session on a server. `address` is that of the primary's server, or "" for this host's own."""
+    """One session on a server. `address` is that of the primary's server, or "" for this host's own.
 
-    def __init__(self, connection: WatchedConnection, address: str = "") -> None:
+    `setup` has statements to run at once, without a round trip of their own.
+    """
+
+    def __init__(self, connection: WatchedConnection, address: str = "", setup: str = "") -> None:
         self.connection = connection
         self.address = address
         self.cursor: psycopg.Cursor[Any] = _OwnCursor(connection, row_factory=tuple_row)
-        info = describe_session(self.cursor)
+        info = describe_session(self.cursor, setup)
         connection.has_pooler = info.has_pooler
         self.database = info.database
         self.idle_timeout = info.idle_timeout
@@ -204,9 +208,8 @@ class Session:
         return self._type_oids.translate(adapters)
 
 
-def open_remote(connection_class: type[WatchedConnection], parameters: dict[str, Any], address: str) -> Session:
-    """Open a session on another host's server. Raises psycopg.OperationalError."""
-    connection = connect_untraced(connection_class, **parameters_for(parameters, address))
-    session = Session(connection, address)
-    session.run(KEEP_ALIVE)
-    return session
+def open_remote(local: WatchedConnection, parameters: dict[str, Any], address: str) -> Session:
+    """Open a session on another host's server, in the time zone of `local`. Raises psycopg.OperationalError."""
+    connection = connect_untraced(type(local), **parameters_for(parameters, address))
+    time_zone = (local.pgconn.parameter_status(b"TimeZone") or b"").decode()
+    return Session(connection, address, f"{KEEP_ALIVE}; SELECT set_config('TimeZone', {quote(time_zone)}, false)")

@@ -212,6 +212,8 @@ def _describe_single(sql: str, tokens: list[Token]) -> StatementInfo:
         if token.kind in (TokenKind.WORD, TokenKind.NAME)
     }
     common = _common_fields(kind, word, words, names)
+    if sql == _SET_TIME_ZONE:  # its parameter is only the value, so it keeps this description
+        common["names_in_values"] = False
     match kind:
         case StatementKind.READ:
             return ReadInfo(

@@ -1,14 +1,16 @@
 """A transaction makes as many round trips to the primary as on the stock backend (rule: single writes)."""
 
-from contextlib import closing
+from contextlib import closing, nullcontext
 
 import psycopg
 import pytest
-from django.db import Error, IntegrityError, transaction
+from django.db import DataError, Error, IntegrityError, transaction
 from django.test.utils import CaptureQueriesContext
 
 from raftlog.apply.transactions.write_set import Replay, decode_write_set
+from raftlog.backends.postgresql.execution import large_statements as large_execution
 from raftlog.backends.postgresql.execution import single_write
+from raftlog.backends.postgresql.sessions import catalog_cache
 from raftlog.sql import large_statements, tokens
 from tests.backends.postgresql import SCHEMA, PostgreSQLBackendCluster, connect, require_prepared_transactions
 from tests.waiting import wait_until
@@ -37,6 +39,7 @@ def shared(django_db_blocker):
 @pytest.fixture
 def cluster(shared, monkeypatch):
     monkeypatch.setattr(single_write, "_unmatched", set())
+    monkeypatch.setattr(large_execution, "_with_many_rows", set())
     yield shared
     shared.assert_equal()
     admin = shared.primary.replica.connection
@@ -212,3 +215,80 @@ def test_a_write_that_is_too_large_for_one_message_is_not_captured_twice(followe
     captured = (tmp_path / "trace").read_text(errors="replace").count("newnote")
     assert len(keys) <= captured <= len(keys) + single_write.MAX_ROWS
     assert follower.run("DELETE FROM child WHERE note = 'newnote'") == len(keys)
+
+
+@pytest.fixture
+def children(follower, monkeypatch):
+    """A thousand rows, of which 600 make a large statement."""
+    follower.run("INSERT INTO child (id, note) SELECT n, 'old' FROM generate_series(1001, 2000) AS n")
+    monkeypatch.setattr(large_statements, "LARGE_ROWS", 600)
+    yield
+    follower.run("DELETE FROM child WHERE id > 1000")
+
+
+def steps_of_last_entry(cluster):
+    return {type(step) for step in decode_write_set(cluster.entries[-1]).steps}
+
+
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_a_large_statement_captures_few_rows_in_vain_and_none_the_next_time(
+    cluster, follower, children, round_trips, tmp_path, in_transaction
+):
+    def run():
+        with transaction.atomic(follower.alias) if in_transaction else nullcontext():
+            assert follower.run("UPDATE child SET note = 'new' || 'note' WHERE id > %s; ", 1000) == 1000
+
+    captured = []
+    for _ in range(2):
+        round_trips(on_primary(follower), run)
+        captured.append((tmp_path / "trace").read_text(errors="replace").count(",newnote"))
+        assert steps_of_last_entry(cluster) == {Replay}
+    assert captured[0] <= 2 * single_write.MAX_ROWS  # an image before and after each row
+    assert captured[1] == 0
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "UPDATE child AS c SET note = 'new' WHERE c.id + 0 > {}",
+        "DELETE FROM ONLY child WHERE id + 0 > {} -- a comment",
+        "INSERT INTO pair SELECT id, 'x', 0 FROM child WHERE id + 0 > {}",
+    ],
+)
+@pytest.mark.parametrize(("above", "is_large"), [(1399, True), (1400, False)])
+def test_only_the_number_of_rows_makes_a_statement_large(cluster, follower, children, sql, above, is_large):
+    """The planner expects a third of the rows for each of these conditions."""
+    with transaction.atomic(follower.alias):
+        assert follower.run(sql.format(above)) == 2000 - above
+        locks = follower.run("SELECT FROM pg_locks WHERE pid = pg_backend_pid() AND mode = 'ShareRowExclusiveLock'")
+    assert (Replay in steps_of_last_entry(cluster), bool(locks)) == (is_large, is_large)
+    follower.run("DELETE FROM pair WHERE y = 'x'")
+
+
+def test_a_statement_whose_rows_cannot_be_counted_raises_its_own_error(follower, children):
+    sql = "UPDATE child SET note = 'new' WHERE 1 / (id - %s) < 2"
+    assert follower.run(sql, -1) >= 1000
+    with pytest.raises(DataError, match="division by zero"), transaction.atomic(follower.alias):
+        follower.run(sql, 2000)
+
+
+def test_a_new_connection_needs_one_round_trip_more_than_on_stock_for_each_session(follower, monkeypatch):
+    """Each message is counted, with its session. Django sets the time zone, which the primary's session needs too."""
+    sent, execute = [], psycopg.Cursor.execute
+
+    def count(cursor, query, *arguments, **options):
+        sent.append(cursor.connection)
+        return execute(cursor, query, *arguments, **options)
+
+    monkeypatch.setattr(catalog_cache, "MAX_AGE", 600.0)
+    follower.run("SELECT FROM worded")
+    monkeypatch.setitem(vars(follower.connection), "timezone_name", "Asia/Tokyo")
+    follower.connection.close()
+    with monkeypatch.context() as patched:
+        patched.setattr(psycopg.Cursor, "execute", count)
+        follower.run("SELECT FROM worded")
+        assert len(sent) == 3  # the session's description, the time zone and the query
+        with transaction.atomic(follower.alias):
+            assert follower.run("SHOW TimeZone") == [("Asia/Tokyo",)]
+            assert len([each for each in sent if each is not sent[0]]) == 3  # the description, BEGIN and the query
+    follower.connection.close()
