@@ -50,6 +50,7 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     add("--repeats", type=int, default=1, help="the number of rounds, of which the medians are reported")
     add("--seconds", type=float, default=4.0, help="duration of one measurement (default: 4)")
     add("--warm", type=float, default=3.0, help="seconds of load before each measurement (default: 3)")
+    add("--reconnect", action="store_true", help="a new connection for each request, as by Django's default")
     add("--together", action="store_true", help="load all systems at once, to compare two builds on a noisy machine")
     add("--wait", type=float, default=50.0, help="ms of other work in the workload wait (default: 50)")
     add("--warehouses", type=int, default=3, help="of the workload tpcc (default: 3)")

@@ -74,7 +74,8 @@ class Site:
         return answers
 
     def _run(self, count: int, workload: str, until: float, least: int) -> None:
-        self._call(count, "run", until, least, workload, self._options.warehouses, self._options.wait)
+        options = self._options
+        self._call(count, "run", until, least, options.reconnect, workload, options.warehouses, options.wait)
 
     def _results(self, count: int) -> tuple[list[tuple[str, Request]], Counter[str]]:
         """Return each request with its host, and the exceptions that their attempts raised."""

@@ -75,12 +75,16 @@ class Worker:
 
         return data.totals()
 
-    def run(self, until: float, least: int, *workload: Any) -> tuple[list[Request], Counter[str]]:
+    def run(self, until: float, least: int, reconnects: bool, *workload: Any) -> tuple[list[Request], Counter[str]]:
         """Make requests until the time `until`, and at least `least` of them."""
         requests: list[Request] = []
         self._reasons.clear()
         # Django reads this for each request.
         connection.settings_dict["ATOMIC_REQUESTS"] = workload[0] not in WITHOUT_ATOMIC_REQUESTS
+        max_age = 0 if reconnects else None
+        if connection.settings_dict["CONN_MAX_AGE"] != max_age:
+            connection.settings_dict["CONN_MAX_AGE"] = max_age
+            connection.close()  # Django reads that when it connects
         while (began := time.monotonic()) < until or len(requests) < least:
             method, view, query = next_request(self._rng, self._number, *workload)
             self._counts.clear()

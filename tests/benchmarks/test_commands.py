@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from benchmarks.commands import ceiling
 from benchmarks.commands.__main__ import Turn, main
 from benchmarks.turns import ROOT, summarize
 from tests import services
@@ -15,6 +16,12 @@ def test_a_ratio_is_taken_within_each_round_so_that_a_drifting_machine_cancels_o
         {"now": [Turn(2 * each, 1, 1) for each in speeds], "before": [Turn(each, 1, 1) for each in speeds]}
     )
     assert (found["now"]["rate"], found["before"]["rate"], found["before"]["rate_ratio"]) == (80, 40, (2, 2, 2))
+
+
+def test_a_worker_can_use_one_core_and_a_postgresql_server_all_of_its_host():
+    assert ceiling.ceiling({"app-a": 0.1, "node-a": 0.25, "worker-a": 0.8}, cores=8) == 1250
+    assert ceiling.ceiling({"app-a": 0.5, "postgres-a": 0.8}, cores=8) == 10_000
+    assert ceiling.ceiling({"app-a": 2.0, "postgres-a": 0.4}, cores=8) == 10_000
 
 
 @pytest.mark.long("benchmarks")

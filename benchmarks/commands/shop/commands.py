@@ -2,10 +2,15 @@
 
 import time
 
+from django.db import connection
+from django.db.models import F
 from django.utils import timezone
 
 import raftlog
 from benchmarks.commands.shop.models import Item, Order
+
+TAKE = f"UPDATE {Item._meta.db_table} SET stock = stock - %s WHERE id = %s AND stock >= %s"
+ORDER = f"INSERT INTO {Order._meta.db_table} (item_id, quantity, placed_at) VALUES (%s, %s, %s) RETURNING id"
 
 
 def place_order(item_id, quantity):
@@ -20,6 +25,23 @@ def place_order(item_id, quantity):
 @raftlog.command(raises=[ValueError])
 def buy(item_id: int, quantity: int) -> int:
     return place_order(item_id, quantity)
+
+
+@raftlog.command(raises=[ValueError])
+def buy_with_update(item_id: int, quantity: int) -> int:
+    if not Item.objects.filter(pk=item_id, stock__gte=quantity).update(stock=F("stock") - quantity):
+        raise ValueError("too few are left")
+    return Order.objects.create(item_id=item_id, quantity=quantity, placed_at=timezone.now()).pk
+
+
+@raftlog.command(raises=[ValueError])
+def buy_with_sql(item_id: int, quantity: int) -> int:
+    with connection.cursor() as cursor:
+        cursor.execute(TAKE, [quantity, item_id, quantity])
+        if not cursor.rowcount:
+            raise ValueError("too few are left")
+        cursor.execute(ORDER, [item_id, quantity, connection.ops.adapt_datetimefield_value(timezone.now())])
+        return cursor.fetchone()[0]
 
 
 @raftlog.command(raises=[ValueError])
