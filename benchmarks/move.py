@@ -2,7 +2,9 @@
 
     python -m benchmarks.move --rows 1000000 --old postgresql --new sqlite3
     python -m benchmarks.move --rows 5000 --row-bytes 200000
+    python -m benchmarks.move --rows 10 --tables 10
 
+It also times the dry run and `migrate` before each move. The CPU time is that of the command and its subprocesses.
 PostgreSQL must run on this machine, where PGHOST and PGUSER say (by default 127.0.0.1 and postgres).
 """
 
@@ -57,13 +59,18 @@ def fill(model, alias, count, row_bytes):
                 model(name=f"host-{n}.example.org", size=n, text=os.urandom(row_bytes // 2).hex()) for n in numbers
             )
 """
+FURTHER_MODEL: Final = """
+class Further{number}({bases}):
+    pass
+"""
 MEASURE: Final = """
-import json, resource, time
+import json, os, resource, time
 from django.core.management import call_command
 from allocator.models import *
-began = time.monotonic()
+began, cpu_before = time.monotonic(), sum(os.times()[:4])
 {work}
-print(json.dumps([time.monotonic() - began, resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024]))
+memory = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024
+print(json.dumps([time.monotonic() - began, memory, sum(os.times()[:4]) - cpu_before]))
 """
 
 
@@ -83,11 +90,19 @@ def database(package: str, engine: str, directory: Path, name: str) -> Iterator[
             server.execute(f"DROP DATABASE {name} WITH (FORCE)")
 
 
-def compare(directory: Path, rows: int, row_bytes: int, old: str, new: str) -> dict[str, dict[str, list[float]]]:
-    """Return the seconds and the peak memory in MiB of each way to fill a table, by its database."""
+def models_source(bases: str, tables: int) -> str:
+    """Return the code of the app's models. Those that move have these base classes."""
+    further = (FURTHER_MODEL.format(number=number, bases=bases) for number in range(1, tables))
+    return "".join([MODELS.replace("Moved(Row)", f"Moved({bases})"), *further])
+
+
+def compare(
+    directory: Path, rows: int, row_bytes: int, old: str, new: str, tables: int = 1
+) -> dict[str, dict[str, list[float]]]:
+    """Return the seconds, the peak memory in MiB and the CPU seconds of each step, by the database that is filled."""
     (directory / "allocator/migrations").mkdir(parents=True)
     (directory / "allocator/migrations/__init__.py").touch()
-    (directory / "allocator/models.py").write_text(MODELS)
+    (directory / "allocator/models.py").write_text(models_source("Row", tables))
     (directory / "move_settings.py").write_text(SETTINGS)
     with ExitStack() as stack:
         cluster = ProcessCluster(3, directory, settings_module="move_settings")
@@ -110,9 +125,11 @@ def compare(directory: Path, rows: int, row_bytes: int, old: str, new: str) -> d
         measure(f"fill(Moved, 'default', {rows}, {row_bytes})")
         results = {}
         for alias, created, bases in ("replicated", "Created", "Row, ReplicatedModel"), ("default", "Local", "Row"):
-            (directory / "allocator/models.py").write_text(MODELS.replace("Moved(Row)", f"Moved({bases})"))
+            (directory / "allocator/models.py").write_text(models_source(bases, tables))
             results[alias] = {
                 "bulk_create()": measure(f"fill({created}, {alias!r}, {rows}, {row_bytes})"),
+                "dry run": measure("call_command('raft', 'move', '--dry-run')"),
+                "migrate": measure("call_command('migrate')"),
                 "raft move": measure("call_command('raft', 'move', '--noinput')"),
             }
         return results
@@ -122,15 +139,18 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rows", type=int, default=1_000_000)
     parser.add_argument("--row-bytes", type=int, default=0, help="of an additional text in each row")
+    parser.add_argument("--tables", type=int, default=1, help="that move, of which only the first has rows")
     for name, subject in ("old", "`default`"), ("new", "the replicated database"):
         parser.add_argument(f"--{name}", choices=["sqlite3", "postgresql"], default="sqlite3", help=f"of {subject}")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as directory:
-        results = compare(Path(directory), options.rows, options.row_bytes, options.old, options.new)
+        results = compare(Path(directory), options.rows, options.row_bytes, options.old, options.new, options.tables)
     for alias, ways in results.items():
-        for name, (seconds, memory) in ways.items():
+        for name, (seconds, memory, cpu_seconds) in ways.items():
             ratio = seconds / ways["bulk_create()"][0]
-            print(f"to {alias:11} {name:14} {seconds:7.1f} s {ratio:5.2f} x {memory:6.0f} MiB")
+            print(
+                f"to {alias:11} {name:14} {seconds:7.1f} s {ratio:5.2f} x {memory:6.0f} MiB {cpu_seconds:7.2f} s of CPU"
+            )
 
 
 if __name__ == "__main__":

@@ -1,23 +1,30 @@
-"""The measured work. It uses only public interfaces, so that it also runs on released versions.
+"""The measured work. It uses only interfaces that the last release has too, so that it also runs there.
 
 Each function runs in a new process, and returns the CPU seconds for one unit of its work and how many units finished.
 """
 
 import asyncio
+import io
 import json
 import os
 import time
 from collections.abc import Mapping
+from contextlib import suppress
+from datetime import timedelta
 from typing import Any, Final
 
 from django.core.management import call_command
 from django.db import connection, transaction
 
-from benchmarks.growth.commands import give_lines, make_lines, take_lines
+from benchmarks.growth.commands import give_lines, make_accounts, make_lines, make_links, open_accounts, take_lines
 from benchmarks.growth.models import Order
+from benchmarks.growth.tasks import remind, wait_for_programs
 from benchmarks.processes import family_cpu_seconds
+from raftlog import history
 from raftlog.contrib.feed.consumers import ChangesConsumer
 from raftlog.contrib.locks import semaphore as shared_semaphore
+from raftlog.contrib.tasks.time_limit import TaskTimedOut
+from raftlog.testing.inline import Inline
 
 HOLDERS: Final = 5
 HOLD_SECONDS: Final = 0.05
@@ -81,7 +88,7 @@ async def feed(browsers: int) -> tuple[float, int]:
 
 
 def dataclasses(count: int) -> tuple[float, int]:
-    connection.creation.create_test_db(verbosity=0, serialize=False)
+    _create_test_database()
     lines = make_lines(count)
     take_lines.propose(give_lines.propose(1))
     before = time.process_time()
@@ -92,7 +99,7 @@ def dataclasses(count: int) -> tuple[float, int]:
 
 
 def bulk_sizes(rows: int) -> tuple[float, int]:
-    connection.creation.create_test_db(verbosity=0, serialize=False)
+    _create_test_database()
     batches = [[Order() for _ in range(size)] for size in range(rows, rows + BULK_SIZES)]
     with transaction.atomic():
         Order.objects.create()
@@ -102,6 +109,63 @@ def bulk_sizes(rows: int) -> tuple[float, int]:
         seconds = time.process_time() - before
         transaction.set_rollback(True)
     return seconds / BULK_SIZES, BULK_SIZES
+
+
+def passwords(count: int) -> tuple[float, int]:
+    _create_test_database()
+    accounts = make_accounts(count)
+    open_accounts.propose([], "[]")
+    before = time.process_time()
+    for _ in range(REPEATS):
+        open_accounts.propose(accounts, json.dumps(accounts))
+    return (time.process_time() - before) / REPEATS, REPEATS
+
+
+def read_history(count: int) -> tuple[float, int]:
+    _fill_log(count)
+    before = time.process_time()
+    calls = list(history(commands=[make_links]))
+    seconds = time.process_time() - before
+    assert len(calls[-1].result) == count
+    return seconds, 1
+
+
+def show_log(count: int) -> tuple[float, int]:
+    _fill_log(count)
+    call_command("raft", "log", "--limit", "1", "--no-arguments", stdout=io.StringIO())  # this imports the code
+    before = time.process_time()
+    call_command("raft", "log", "--command", "make_links", stdout=(shown := io.StringIO()))
+    seconds = time.process_time() - before
+    assert "make_links" in shown.getvalue()
+    return seconds, 1
+
+
+def travel(tasks: int) -> tuple[float, int]:
+    _create_test_database()
+    with Inline() as inline:
+        for number in range(tasks):
+            remind.using(run_after=inline.now + timedelta(seconds=number + 1)).enqueue()
+        before = time.process_time()
+        inline.travel(tasks)
+        inline.run_tasks()  # release 0.3.0 runs none in travel()
+        return (time.process_time() - before) / tasks, tasks
+
+
+def programs(count: int) -> tuple[float, int]:
+    before = time.process_time()
+    with suppress(TaskTimedOut):
+        wait_for_programs.call(count)
+    return time.process_time() - before, 1
+
+
+def _create_test_database() -> None:
+    connection.creation.create_test_db(verbosity=0, autoclobber=True, serialize=False)
+
+
+def _fill_log(count: int) -> None:
+    """Start the node, and log a call whose result has `count` tokens."""
+    call_command("migrate", run_syncdb=True, verbosity=0)
+    make_links.propose(count)
 
 
 async def _start_node() -> None:
