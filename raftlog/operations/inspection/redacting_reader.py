@@ -1,7 +1,8 @@
 """Reads a log without the values that have the name of a secret, for the admin and `raft log` (rule: secrets)."""
 
 from collections.abc import Collection
-from typing import Any
+from itertools import groupby
+from typing import Any, Final
 
 from raftlog.apply.batch import Entry
 from raftlog.apply.metadata.rejections import Rejections
@@ -16,6 +17,8 @@ from raftlog.operations.inspection.secrets import (
     without_secrets,
 )
 from raftlog.utils.redaction import OMITTED
+
+MAX_SEARCHES: Final = 200  # of a text, which together take about as long as one pass over it in Python
 
 
 class RedactingReader(Reader):
@@ -62,7 +65,24 @@ def _repeats_secret(result: Any, shown: Any) -> bool:
     """Return whether a text that is hidden under its name is also part of another text, such as a link."""
     texts = {str(part) for part in scalars_in(shown) if is_text(part)}
     hidden, joined = {str(part) for part in scalars_in(result) if is_text(part)} - texts, "\n".join(texts)
-    return any(secret in joined for secret in hidden)
+    return _contains_any(joined, hidden)
+
+
+def _contains_any(text: str, secrets: Collection[str]) -> bool:
+    """Return whether one of the secrets is part of the text.
+
+    A search for each secret would take quadratic time, so many of one length share a pass over the text (the workload
+    `show_log` of benchmarks.growth).
+    """
+    for length, group in groupby(sorted(secrets, key=len), key=len):
+        wanted = set(group)
+        if len(wanted) <= MAX_SEARCHES:
+            is_found = any(secret in text for secret in wanted)
+        else:
+            is_found = any(text[start : start + length] in wanted for start in range(len(text) - length + 1))
+        if is_found:
+            return True
+    return False
 
 
 def _without_texts(result: Any) -> Any:
