@@ -11,6 +11,7 @@ import signal
 import subprocess
 import sys
 import threading
+from collections import defaultdict
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
@@ -47,8 +48,7 @@ class Programs:
 
     def running(self) -> set[psutil.Process]:
         roots = set(filter(_is_running, self._killed.copy() | self._started()))
-        descendants = {each for root in roots for each in _children(root, recursive=True)}
-        return roots | set(filter(_is_running, descendants))
+        return roots | set(filter(_is_running, _descendants(roots)))
 
     def kill(self) -> None:
         """Kill the programs, and wait up to KILL_TIME for their end. Whoever has started one gets its exit code."""
@@ -161,6 +161,24 @@ def _children(process: psutil.Process, *, recursive: bool = False) -> set[psutil
         return set(process.children(recursive))
     except psutil.Error:
         return set()
+
+
+def _descendants(roots: set[psutil.Process]) -> set[psutil.Process]:
+    """Return the descendants of all roots. psutil's children() would read the host's process table for each root."""
+    if not roots:
+        return set()
+    by_parent: defaultdict[int, list[psutil.Process]] = defaultdict(list)
+    for pid in psutil.pids():
+        with suppress(psutil.Error):  # it has ended, or this user may not see it
+            process = psutil.Process(pid)
+            by_parent[process.ppid()].append(process)
+    found: set[psutil.Process] = set()
+    pending = [root for root in roots if root.is_running()]  # another process may have got a root's ID meanwhile
+    while pending:
+        children = by_parent.pop(pending.pop().pid, [])
+        found.update(children)
+        pending += children
+    return found
 
 
 def _started_by(threads: Iterable[threading.Thread]) -> set[int]:
