@@ -13,7 +13,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Final
 
 from django.db import connections
@@ -85,14 +85,20 @@ class _Comparison:
 
     def _with_former_names(self, definition: Definition) -> Definition:
         """Undo the renaming of an interrupted move in all but the statements for the source."""
-        for table, leaving in self._source.records.leaving.items():
-            retired = re.compile(rf"\b{re.escape(self._source.retired_name(leaving))}\b")
-            definition = replace(
-                definition,
-                text=retired.sub(table, definition.text),
-                create_sql=tuple(retired.sub(table, sql) for sql in definition.create_sql),
-            )
-        return definition
+        if not self._former_names:
+            return definition
+        restore = partial(self._retired_name.sub, lambda found: self._former_names[found[0]])
+        return replace(definition, text=restore(definition.text), create_sql=tuple(map(restore, definition.create_sql)))
+
+    @cached_property
+    def _former_names(self) -> dict[str, str]:
+        """The tables that an interrupted move has renamed, by their present names."""
+        return {self._source.retired_name(leaving): table for table, leaving in self._source.records.leaving.items()}
+
+    @cached_property
+    def _retired_name(self) -> re.Pattern[str]:
+        longest_first = sorted(self._former_names, key=len, reverse=True)
+        return re.compile(rf"\b(?:{'|'.join(map(re.escape, longest_first))})\b")
 
     @cached_property
     def _staying_tables(self) -> set[str]:

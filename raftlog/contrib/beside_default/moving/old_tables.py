@@ -107,7 +107,8 @@ def free_names(direction: MoveDirection, tables: Collection[str], migrated: Apps
     alias = direction.target.alias
     connection = connections[alias]
     models = [*apps.get_models(include_auto_created=True), *migrated.get_models(include_auto_created=True)]
-    for old in sorted({name for table in tables for name in _old_tables_in_target(direction, table, models)}):
+    target = DatabaseView(alias)  # `direction` may have read the tables before they changed
+    for old in sorted({name for table in tables for name in _old_tables_in(target, direction, table, models)}):
         with connection.cursor() as cursor:
             if connection.vendor == "sqlite":
                 for kind, name in fetch(alias, _SQL["sqlite_named_parts"], [old]):
@@ -118,9 +119,9 @@ def free_names(direction: MoveDirection, tables: Collection[str], migrated: Apps
                     cursor.execute(f"ALTER {kind} {name} RENAME TO {quoted(alias, unused)}")
 
 
-def _old_tables_in_target(direction: MoveDirection, table: str, models: list[type[Model]]) -> set[str]:
+def _old_tables_in(target: DatabaseView, direction: MoveDirection, table: str, models: list[type[Model]]) -> set[str]:
     """Return what earlier moves have left of this table in the target. A name that ends in _moved proves nothing."""
-    latest, target = direction.latest_move(table), DatabaseView(direction.target.alias)
+    latest = direction.latest_move(table)
     if latest is None:
         return set()
     if latest.has_arrived_in(direction.source.alias) and latest.detail.startswith("moved"):
