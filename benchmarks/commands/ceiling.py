@@ -58,7 +58,7 @@ def summary(costs: Costs, cores: int) -> list[str]:
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
-    parser = parser_for("benchmarks.commands.ceiling", __doc__)
+    parser = parser_for(__doc__)
     add = parser.add_argument
     add("--systems", type=comma_separated(str), default=",".join(CALLERS), help="default: %(default)s")
     add("--commands", type=comma_separated(str), default=COMMANDS, help="default: %(default)s")
