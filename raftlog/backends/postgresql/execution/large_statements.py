@@ -40,8 +40,8 @@ _DEFAULT_SELECTIVITY: Final = 200
 FIRST_ROWS: Final = 100  # after which a statement is stopped, so that its rows can be counted
 MAX_REMEMBERED: Final = 1_000  # _with_many_rows is emptied at this size
 
-# The statements that changed more than FIRST_ROWS rows when they last ran, and are therefore counted at once. The set
-# is only a hint, so threads share it without a lock.
+# The statements that changed more than FIRST_ROWS rows when they last ran, and are therefore stopped at their first
+# row. The set is only a hint, so threads share it without a lock.
 _with_many_rows: set[str] = set()
 
 
@@ -120,7 +120,8 @@ def _run_unless_large(transaction: Transaction, call: Call) -> bool:
 
     # A rollback does not undo an effect on the session, such as an advisory lock, so that is repeated only if need be.
     if call.info.effects == NO_EFFECTS:
-        if not had_many_rows(call.sql) and _run_within(transaction, call, FIRST_ROWS):
+        # Even a remembered statement starts as it was written, because an error must not name or quote raftlog's SQL.
+        if _run_within(transaction, call, 0 if had_many_rows(call.sql) else FIRST_ROWS):
             return True
         if row_count.is_large(session, call.merged_sql()):
             return False

@@ -292,3 +292,23 @@ def test_a_new_connection_needs_one_round_trip_more_than_on_stock_for_each_sessi
             assert follower.run("SHOW TimeZone") == [("Asia/Tokyo",)]
             assert len([each for each in sent if each is not sent[0]]) == 3  # the description, BEGIN and the query
     follower.connection.close()
+
+
+@pytest.mark.parametrize(
+    ("mode", "value"), [("READ WRITE", "many"), ("READ WRITE", 2**40), ("READ ONLY", None)], ids=str
+)
+def test_a_statement_that_was_large_before_raises_the_same_error(follower, children, mode, value):
+    sql = "UPDATE child SET parent_id = %s WHERE id > 1000"
+
+    def error():
+        with transaction.atomic(follower.alias):
+            follower.run(f"SET TRANSACTION {mode}")
+            with pytest.raises(Error) as raised:
+                follower.run(sql, value)
+            transaction.set_rollback(True, follower.alias)
+        return type(raised.value), str(raised.value)
+
+    large_execution._with_many_rows.clear()
+    first = error()
+    assert follower.run(sql, None) == 1000
+    assert error() == first
