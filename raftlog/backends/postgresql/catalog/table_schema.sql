@@ -337,7 +337,8 @@ WHERE c.oid >= 16384
 
 -- name: may_use_sequence
 -- The condition that the function pg_proc p may use a sequence. A stable function can call a volatile one.
-(p.proname IN ('nextval', 'setval') OR p.oid >= 16384 AND p.provolatile <> 'i')
+-- The generator of random() counts as a sequence, because setseed() fixes its values and no rollback returns them.
+(p.proname IN ('nextval', 'setval', 'random', 'random_normal') OR p.oid >= 16384 AND p.provolatile <> 'i')
 
 -- name: expression_may_use_sequence
 -- The same for `expression`, which is the text of a pg_node_tree.

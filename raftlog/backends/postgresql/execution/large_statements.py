@@ -73,7 +73,7 @@ def may_be_large(schema: Schema, call: Call) -> bool:
     if call.is_many or not isinstance(call.cursor, psycopg.ClientCursor):
         return False
 
-    # A rollback does not give back the values that the first run has taken from a sequence.
+    # A rollback does not give back the values that the first run has taken from a sequence or from random().
     return _may_change_many_rows(schema, call, info) and not _may_use_sequence(schema, info)
 
 

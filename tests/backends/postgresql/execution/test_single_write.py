@@ -312,3 +312,16 @@ def test_a_statement_that_was_large_before_raises_the_same_error(follower, child
     first = error()
     assert follower.run(sql, None) == 1000
     assert error() == first
+
+
+@pytest.mark.parametrize("rows", [200, 1000])
+def test_a_statement_takes_each_value_of_a_seeded_generator_once(follower, children, rows):
+    sql = "UPDATE child SET note = random() WHERE CASE WHEN id > %s THEN random() < 2 END"
+    with transaction.atomic(follower.alias):
+        follower.run("SELECT setseed(0.5)")
+        expected = follower.run("SELECT random() FROM generate_series(0, 2 * %s)", rows)[-1:]
+        for _ in range(2):
+            follower.run("SELECT setseed(0.5)")
+            assert follower.run(sql, 2000 - rows) == rows
+            assert follower.run("SELECT random()") == expected
+    follower.connection.close()  # the seed has pinned it
