@@ -325,3 +325,26 @@ def test_a_statement_takes_each_value_of_a_seeded_generator_once(follower, child
             assert follower.run(sql, 2000 - rows) == rows
             assert follower.run("SELECT random()") == expected
     follower.connection.close()  # the seed has pinned it
+
+
+@pytest.mark.parametrize("sql", ["INSERT INTO outside VALUES (1)", "DELETE FROM outside", "TRUNCATE outside"])
+def test_a_write_to_a_table_without_capture_fails(cluster, follower, sql):
+    admin = cluster.primary.replica.connection
+    admin.execute("CREATE TABLE outside AS SELECT 0 AS n")
+    try:
+        with pytest.raises(Error, match=r"written to table \S*outside"), transaction.atomic(follower.alias):
+            follower.run(sql)
+        assert admin.execute("TABLE outside").fetchall() == [(0,)]
+    finally:
+        admin.execute("DROP TABLE outside")
+
+
+def test_a_new_time_zone_keeps_the_settings_of_the_last_transaction(follower):
+    with transaction.atomic(follower.alias):
+        follower.run("SET work_mem = '5MB'")
+    follower.run("SELECT set_config('TimeZone', %s, false)", "Asia/Tokyo")
+    for block in (nullcontext(), transaction.atomic(follower.alias)):
+        with block:
+            settings = follower.run("SELECT current_setting('work_mem'), current_setting('TimeZone')")
+            assert settings == [("5MB", "Asia/Tokyo")]
+    follower.connection.close()
