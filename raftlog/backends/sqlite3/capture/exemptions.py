@@ -66,7 +66,10 @@ class Exemptions:
         return names <= self.tables
 
     def _is_exempt(self, name: str) -> bool:
-        if self._schema.find(name) is None:  # a view, or a table that Capture.install() refuses
+        table = self._schema.find(name)
+        if table is None:  # a view, or a table that Capture.install() refuses
+            return False
+        if table.hidden_key:  # CREATE TABLE … AS may have filled it with texts that capturing has never checked
             return False
         definitions = self._cursor.execute(_DEFINITIONS, (name,)).fetchall()
         return all(kind == "table" and not _SPECIAL_CLAUSE.search(sql) for kind, sql in definitions)

@@ -5,7 +5,7 @@ import sqlite3
 from contextlib import contextmanager
 
 import pytest
-from django.db import Error, IntegrityError, transaction
+from django.db import Error, IntegrityError, OperationalError, transaction
 
 from raftlog.exceptions.database import NotReplicable
 from tests.backends.conftest import ALIAS, contents
@@ -133,6 +133,16 @@ def test_an_error_that_only_capturing_causes_is_raised(make_database, statements
     assert len(run_both_ways(database, statements)[-1]) == 3
 
 
+@pytest.mark.parametrize("is_test_case", [True, False])
+@pytest.mark.parametrize("sql", ["UPDATE copied SET n = 2", "DELETE FROM copied"])
+def test_a_change_of_a_row_that_holds_an_invalid_text_fails(make_database, sql, is_test_case):
+    database = make_database()
+    with rolled_back(is_test_case=is_test_case):
+        database.run("CREATE TABLE copied AS SELECT 1 AS n, CAST(x'ff' AS text) AS v")
+        with pytest.raises(OperationalError):
+            database.run(sql)
+
+
 @pytest.mark.parametrize("options", [{}, {"transaction_mode": "IMMEDIATE"}])
 def test_ordinary_writes_create_no_triggers_beside_an_unrelated_trigger(make_database, options):
     database = make_database(**options)
@@ -148,14 +158,14 @@ def test_ordinary_writes_create_no_triggers_beside_an_unrelated_trigger(make_dat
 
 def test_a_statement_is_captured_again_after_the_test_case(make_database):
     database = make_database()
-    sql = "INSERT INTO plain VALUES (1, 2)"
+    sql = "INSERT INTO parent (rank) VALUES (1)"
     with rolled_back(is_test_case=True):
         database.run(sql)
         with pytest.raises(sqlite3.DatabaseError, match="not authorized"):
             sqlite3.Cursor(database.connection.connection).execute(sql)
     with transaction.atomic(using=ALIAS):
         database.run(sql)
-    assert contents(database.replica.connection)["plain"]
+    assert contents(database.replica.connection)["parent"]
     database.assert_equal()
 
 
