@@ -38,7 +38,7 @@ from raftlog.contrib.feed.current_scope import current_scope
 from raftlog.contrib.feed.messages import Message, Value
 from raftlog.contrib.feed.reader import RETRY, Change, ChangeFeed, FeedReset, changes
 from raftlog.exceptions.apply import ChangeFeedOff
-from raftlog.operations.inspection.secrets import is_hidden, without_secrets
+from raftlog.operations.inspection.secrets import has_secret_name
 from raftlog.utils.durations import in_seconds
 from raftlog.utils.log_fields import log_fields
 from raftlog.utils.staleness import local_reads
@@ -315,7 +315,7 @@ _decoder = msgspec.json.Decoder(_Subscription)
 def _has_secret_keys(model: type[Model]) -> bool:
     """Return whether the Log page would hide the primary key, or the key that it refers to."""
     for field in model._meta.pk_fields:
-        if is_hidden(*without_secrets(model._meta.db_table, {str(field.column): ""}).values()):
+        if has_secret_name(model._meta.db_table, str(field.column)):
             return True
         if isinstance(field, ForeignKey) and _has_secret_keys(field.target_field.model):
             return True
