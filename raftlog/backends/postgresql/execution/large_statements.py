@@ -114,8 +114,7 @@ def _run_unless_large(transaction: Transaction, call: Call) -> bool:
     # Once raftlog has released a savepoint of its own, a rollback to an outer one no longer wakes the sessions that
     # wait for the statement's rows. Inside the application's savepoints, a statement therefore runs without
     # raftlog's savepoint if the planner expects the statement to be small.
-    if current.pending.savepoints and _is_planned_small(session, call):
-        call.run_in(session)
+    if current.pending.savepoints and _run_if_planned_small(session, call):
         return True
 
     # A rollback does not undo an effect on the session, such as an advisory lock, so that is repeated only if need be.
@@ -128,9 +127,19 @@ def _run_unless_large(transaction: Transaction, call: Call) -> bool:
     return _run_within(transaction, call, large_statements.LARGE_ROWS)
 
 
-def _is_planned_small(session: Session, call: Call) -> bool:
-    _cost, rows = row_count.planned(session.run(f"EXPLAIN {call.merged_sql()}")[0])
-    return rows * _DEFAULT_SELECTIVITY < large_statements.LARGE_ROWS
+def _run_if_planned_small(session: Session, call: Call) -> bool:
+    """Run the statement with capture and without a limit. Returns False instead if the planner expects many rows."""
+    try:
+        [plan] = session.run(f"SAVEPOINT raftlog_large; EXPLAIN {call.merged_sql()}\n; RELEASE raftlog_large")
+    except psycopg.Error as error:
+        _fail_as_single_statement(session, call, error)
+        return True
+
+    _cost, rows = row_count.planned(plan)
+    if rows * _DEFAULT_SELECTIVITY >= large_statements.LARGE_ROWS:
+        return False
+    call.run_in(session)
+    return True
 
 
 def _run_within(transaction: Transaction, call: Call, limit: int) -> bool:

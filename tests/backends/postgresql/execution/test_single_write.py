@@ -348,3 +348,21 @@ def test_a_new_time_zone_keeps_the_settings_of_the_last_transaction(follower):
             settings = follower.run("SELECT current_setting('work_mem'), current_setting('TimeZone')")
             assert settings == [("5MB", "Asia/Tokyo")]
     follower.connection.close()
+
+
+@pytest.mark.parametrize("assignment", ["parent_id = 'many'", "missing = 1", "parent_id = 1 / 0", "parent_id = = 1"])
+def test_a_statement_raises_the_same_error_inside_a_savepoint(cluster, follower, assignment):
+    sql = f"UPDATE child SET {assignment} WHERE id > 1000 -- may be large"
+    with pytest.raises(psycopg.Error) as expected:
+        cluster.primary.replica.connection.execute(sql)
+
+    with transaction.atomic(follower.alias):
+        follower.run(ADD, "a")
+        with transaction.atomic(follower.alias):
+            with pytest.raises(Error) as raised:
+                follower.run(sql)
+            with pytest.raises(Error, match="current transaction is aborted"):
+                follower.run("SELECT 1")
+            transaction.set_rollback(True, follower.alias)
+        assert follower.run(ADD, "a") == 1
+    assert str(raised.value) == str(expected.value)
