@@ -1,7 +1,6 @@
 """Reads a log without the values that have the name of a secret, for the admin and `raft log` (rule: secrets)."""
 
 from collections.abc import Collection
-from itertools import groupby
 from typing import Any, Final
 
 from raftlog.apply.batch import Entry
@@ -18,7 +17,7 @@ from raftlog.operations.inspection.secrets import (
 )
 from raftlog.utils.redaction import OMITTED
 
-MAX_SEARCHES: Final = 200  # of a text, which together take about as long as one pass over it in Python
+MAX_SEARCHES: Final = 200  # of one result, because a search for each of its secrets would take quadratic time
 
 
 class RedactingReader(Reader):
@@ -53,7 +52,7 @@ def redact_call(call: dict[str, Any], *, shows_texts: bool = True) -> None:
         call["message"], call["traceback"] = texts or ("", "")
     elif call.get("result") is not None:
         result = hide(call["result"]) if is_marked else without_secrets(name, {"result": call["result"]})["result"]
-        is_shown = shows_texts and not _repeats_secret(call["result"], result)
+        is_shown = shows_texts and not _may_repeat_secret(call["result"], result)
         call["result"] = result if is_shown else _without_texts(result)
 
 
@@ -61,28 +60,11 @@ def _has_changed(arguments: dict[str, Any], shown: dict[str, Any]) -> bool:
     return any(shown[name] is not value for name, value in arguments.items())
 
 
-def _repeats_secret(result: Any, shown: Any) -> bool:
-    """Return whether a text that is hidden under its name is also part of another text, such as a link."""
+def _may_repeat_secret(result: Any, shown: Any) -> bool:
+    """Return whether a text that is hidden under its name may also be part of another text, such as a link."""
     texts = {str(part) for part in scalars_in(shown) if is_text(part)}
     hidden, joined = {str(part) for part in scalars_in(result) if is_text(part)} - texts, "\n".join(texts)
-    return _contains_any(joined, hidden)
-
-
-def _contains_any(text: str, secrets: Collection[str]) -> bool:
-    """Return whether one of the secrets is part of the text.
-
-    A search for each secret would take quadratic time, so many of one length share a pass over the text (the workload
-    `show_log` of benchmarks.growth).
-    """
-    for length, group in groupby(sorted(secrets, key=len), key=len):
-        wanted = set(group)
-        if len(wanted) <= MAX_SEARCHES:
-            is_found = any(secret in text for secret in wanted)
-        else:
-            is_found = any(text[start : start + length] in wanted for start in range(len(text) - length + 1))
-        if is_found:
-            return True
-    return False
+    return len(hidden) > MAX_SEARCHES or any(secret in joined for secret in hidden)
 
 
 def _without_texts(result: Any) -> Any:

@@ -2,14 +2,15 @@
 
 import pytest
 
-from raftlog.operations.inspection.redacting_reader import MAX_SEARCHES, _contains_any, redact_call
+from raftlog.operations.inspection.redacting_reader import MAX_SEARCHES, redact_call
+from raftlog.utils.redaction import OMITTED
 
 
 def tokens(count):
     return [f"k{number:08}" for number in range(count)]
 
 
-@pytest.mark.parametrize("count", [1, MAX_SEARCHES, MAX_SEARCHES + 1])
+@pytest.mark.parametrize("count", [1, MAX_SEARCHES])
 @pytest.mark.parametrize(
     ("link", "is_shown"), [("other", True), ("{}/path", False), ("path/{}", False), ("a/{}/b", False), ("{:.8}", True)]
 )
@@ -21,20 +22,8 @@ def test_a_link_with_one_of_the_secrets_is_not_shown(count, link, is_shown):
     assert (link in repr(call["result"])) is is_shown
 
 
-@pytest.mark.parametrize("text", ["k00000007", "k00000007 and more", "at the end k00000007", "a short one"])
-def test_a_secret_is_found_anywhere_in_the_text(text):
-    assert _contains_any(text, [*tokens(2 * MAX_SEARCHES), "short"])
-
-
-def test_the_text_is_not_searched_once_for_each_of_many_secrets():
-    searches = []
-
-    class Text(str):
-        __slots__ = ()
-
-        def __contains__(self, part):
-            searches.append(part)
-            return super().__contains__(part)
-
-    assert not _contains_any(Text("nothing of interest"), tokens(10 * MAX_SEARCHES))
-    assert len(searches) <= MAX_SEARCHES
+def test_a_result_with_too_many_secrets_to_search_for_keeps_only_its_numbers():
+    result = [*({"token": each} for each in tokens(MAX_SEARCHES + 1)), {"link": "other", "sent": 7}]
+    call = {"command": "shop.invite", "arguments": {}, "result": result}
+    redact_call(call)
+    assert set(call["result"]) == {OMITTED, 7}
