@@ -11,6 +11,7 @@ from django.db.utils import Error as DjangoDatabaseError
 from raftlog.apply.batch import entries as entries_of
 from raftlog.apply.state_machine import DatabaseStateMachine
 from raftlog.apply.transactions.table_schema import NODE_LOCAL_TABLES
+from raftlog.commands.values.encryption import decrypt
 from raftlog.raft.consensus.entries import EntryBatch
 from raftlog.raft.server.commands.call_queue import CallQueue
 from raftlog.raft.server.ports import Outcome
@@ -107,7 +108,10 @@ def contents(connection: sqlite3.Connection) -> dict[str, Any]:
 
 
 def rows_of(connection: sqlite3.Connection, table: str) -> list[str]:
-    return sorted(map(repr, connection.execute(f'SELECT * FROM main."{table}"').fetchall()))
+    rows = connection.execute(f'SELECT * FROM main."{table}"').fetchall()
+    if table == "raftlog_idempotencykey":  # a result's nonce is random
+        rows = [(*others, decrypt(result)) for *others, result in rows]
+    return sorted(map(repr, rows))
 
 
 def versions(connection: sqlite3.Connection) -> dict[str, Any]:
@@ -133,4 +137,4 @@ def difference(one: dict[str, Any], other: dict[str, Any]) -> str:
 
 def describe_outcome(outcome: Outcome) -> str:
     status = ("applied", "failed", "refused", "not proposed", "unknown")[outcome.status]
-    return f"{status} at {outcome.index}, {msgspec.msgpack.decode(outcome.result)}"
+    return f"{status} at {outcome.index}, {msgspec.msgpack.decode(decrypt(outcome.result))}"

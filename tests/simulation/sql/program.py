@@ -9,9 +9,10 @@ from django.apps.registry import Apps
 from django.db import IntegrityError, OperationalError, connections, models, transaction
 
 from raftlog.backends.transaction import State
-from raftlog.commands.idempotency.idempotency_table import lifetime, row_id
+from raftlog.commands.idempotency.idempotency_table import _signed, lifetime, row_id
 from raftlog.commands.idempotency.idempotent_transaction import once
 from raftlog.commands.values import codec
+from raftlog.conf import current_settings
 from raftlog.exceptions.database import (
     DatabaseLocked,
     ReadNotConfirmed,
@@ -35,6 +36,12 @@ LONG_PAUSES: Final = (
     4.0,
 )  # seconds: beyond the host's hold limit, or the lease of a lock
 INSERT_KEY: Final = "INSERT INTO raftlog_idempotencykey VALUES (%s, %s, %s, %s, %s, %s)"
+
+
+def key_row(keyed: codec.Keyed, log_time: int, result: bytes) -> tuple[Any, ...]:
+    """Return the row that records an outcome under an idempotency key, with the result in plain text."""
+    digest = _signed(keyed, current_settings().secret_keys[0])
+    return row_id("", keyed.key), "", "", digest, log_time + lifetime(), result
 
 
 class Ticket(models.Model):
@@ -132,9 +139,8 @@ class Program:
                 request.result = attempt.who
                 self._note_base()
                 recorded_at = max(request._log_time, clock.wall_microseconds())
-                row = [row_id("", used.key), "", used.key, request._keyed.digest, recorded_at + lifetime()]
-                insert = Call(INSERT_KEY, (*row, codec.encode(attempt.who)), ("count", 1))
-                attempt.calls.append(insert)
+                row = key_row(request._keyed, recorded_at, codec.encode(attempt.who))
+                attempt.calls.append(Call(INSERT_KEY, row, ("count", 1)))
         attempt.told = codec.encode(request.result)
         if request.is_repeat:
             self.client.simulation.count("transactions repeated")

@@ -17,8 +17,10 @@ from raftlog.apply.transactions.results import ApplyResult, ApplyStatus, decode_
 from raftlog.apply.transactions.table_schema import is_replicated
 from raftlog.apply.transactions.write_set import SKIPPED, CallGroup, CallRecord, decode_write_set
 from raftlog.backends.sqlite3.sql.read_tables import ReadTables
+from raftlog.commands.failures import decrypt_failure
 from raftlog.commands.idempotency.idempotency_key import IdempotencyName
-from raftlog.commands.idempotency.idempotency_table import lifetime, row_id
+from raftlog.commands.idempotency.idempotency_table import row_id
+from raftlog.commands.values.encryption import decrypt
 from raftlog.raft.consensus.entries import (
     CLIENT_KINDS,
     HEADER_BYTES,
@@ -28,7 +30,7 @@ from raftlog.raft.consensus.entries import (
     EntryBatch,
     Run,
 )
-from raftlog.raft.server.ports import APPLIED, Outcome
+from raftlog.raft.server.ports import APPLIED, FAILED, Outcome
 from tests.simulation.safety import Violation
 from tests.simulation.sql import commands
 from tests.simulation.sql.attempt import Attempt, Call, Ending
@@ -37,7 +39,7 @@ from tests.simulation.sql.engine.base import write_locks
 from tests.simulation.sql.host import declare, forget
 from tests.simulation.sql.key_order import KeyOrder
 from tests.simulation.sql.machine import FailFastStateMachine, contents, describe_outcome, difference, rows_of
-from tests.simulation.sql.program import INSERT_KEY
+from tests.simulation.sql.program import INSERT_KEY, key_row
 from tests.simulation.sql.write_lock import HostWriteLock
 lazy from tests.simulation.sql.workload import SqlWorkload
 
@@ -220,22 +222,26 @@ class _Check:
             self.note_applied(key := call.header[KEY], entry)
             self.results[key] = call
             attempt = self.workload.proposed[key]
-            if call.result != CRASHED and not self.is_repeat(call, attempt) and self.rerun_call(entry, call, attempt):
+            if not _has_crashed(call) and not self.is_repeat(call, attempt) and self.rerun_call(entry, call, attempt):
                 self.with_effect.add(key)
                 if attempt.key:
-                    self.connection.execute(INSERT_KEY.replace("%s", "?"), key_row(attempt, log_time, call.result))
+                    keyed = IdempotencyName("", attempt.key).asking("command", attempt.command, attempt.arguments)
+                    row = key_row(keyed, log_time, decrypt(call.result))
+                    self.connection.execute(INSERT_KEY.replace("%s", "?"), row)
 
     def is_repeat(self, call: CallRecord, attempt: Attempt) -> bool:
         """Whether the call has got the result that is recorded under its idempotency key."""
-        query = "SELECT 1 FROM raftlog_idempotencykey WHERE key = ? AND result = ?"
-        return bool(attempt.key and self.connection.execute(query, (attempt.key, call.result)).fetchall())
+        query = "SELECT 1 FROM raftlog_idempotencykey WHERE id = ? AND result = ?"
+        if not attempt.key:
+            return False
+        return bool(self.connection.execute(query, (row_id("", attempt.key), decrypt(call.result))).fetchall())
 
     def rerun_call(self, entry: Entry, call: CallRecord, attempt: Attempt) -> bool:
         """Returns whether the call has succeeded."""
         command = commands.REGISTRY.get(attempt.command)
         assert command is not None
         has_succeeded = call.status == APPLIED
-        result: Any = msgspec.msgpack.decode(call.result)
+        result: Any = msgspec.msgpack.decode(decrypt(call.result))
         commands.database.execute, commands.database.notify = self.plain_executor(), lambda: None
         self.connection.execute("BEGIN")
         if attempt.command == "open_account" and has_succeeded:
@@ -288,7 +294,7 @@ class _Check:
                 by_key[attempt.key].append(attempt)
         for key, attempts in by_key.items():
             effects = sum(self.had_effect(entry) is True for attempt in attempts for entry in attempt.entries)
-            told = {attempt.told for attempt in attempts if attempt.told}
+            told = {decrypt(attempt.told) for attempt in attempts if attempt.told}
             if effects > 1 or len(told) > effects:
                 text = "\n".join(attempt.text() for attempt in attempts)
                 words = f"{effects} entries with the key {key} had an effect, and {sorted(told)} were told:\n{text}"
@@ -311,10 +317,8 @@ class _Check:
             raise Violation("no update lost", f"plain SQLite against the cluster: {difference(mine, theirs)}")
 
 
-def key_row(attempt: Attempt, log_time: int, result: bytes) -> tuple[Any, ...]:
-    """The stored outcome of a command under an idempotency key."""
-    keyed = IdempotencyName("", attempt.key).asking("command", attempt.command, attempt.arguments)
-    return row_id("", attempt.key), "", attempt.key, keyed.digest, log_time + lifetime(), result
+def _has_crashed(call: CallRecord) -> bool:
+    return call.status == FAILED and decrypt_failure(call.result) == decrypt_failure(CRASHED)
 
 
 def _replicated(found: dict[str, Any]) -> dict[str, Any]:
