@@ -99,7 +99,7 @@ def disconnect() -> None:
 
 
 def _primary_of(alias: str) -> str | None:
-    """Return the migrated alias for whose database this one stands in a test run, if any."""
+    """Return the migrated alias whose database this alias uses in a test run, if any."""
     mirrored = connections.settings[alias]["TEST"]["MIRROR"]
     return next((each for each in migrated_aliases() if each == mirrored or is_second_alias(alias, each)), None)
 
@@ -119,7 +119,7 @@ def _replace(alias: str, primary: str | None) -> None:
 
 
 class _OtherDatabase(DummyWrapper):
-    """Stands in for a database that the move does not concern, and on whose server nothing is created."""
+    """A stub for a database that the move does not concern, and on whose server nothing is created."""
 
     def _refuse(self, *args: Any, **kwargs: Any) -> NoReturn:
         raise OutsideScratch(f"uses DATABASES[{self.alias!r}], which has no scratch database")
