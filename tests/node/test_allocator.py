@@ -6,9 +6,9 @@ import sys
 
 import pytest
 
-# Twelve threads allocate at once. It prints whether use_few_heaps() worked, and the number of heaps beside the first.
+# Twelve threads allocate at once. It prints whether use_few_heaps() worked, and glibc lists its heaps on stderr.
 PROGRAM = """
-import sys, threading
+import ctypes, sys, threading
 from raftlog.node.allocator import use_few_heaps
 
 done = sys.argv[1] == "few" and use_few_heaps()
@@ -22,11 +22,9 @@ def allocate():
 threads = [threading.Thread(target=allocate) for _ in range(12)]
 [thread.start() for thread in threads]
 [thread.join() for thread in threads]
-heaps = 0
-for line in open("/proc/self/maps"):
-    start, end = (int(address, 16) for address in line.split()[0].split("-"))
-    heaps += start % (64 << 20) == 0 and end - start < 64 << 20 and " rw-p " in line and len(line.split()) == 5
-print(done, heaps)
+print(done)
+if hasattr(library := ctypes.CDLL(None), "malloc_stats"):
+    library.malloc_stats()
 """
 
 
@@ -34,8 +32,7 @@ def heaps(how, **environment):
     found = subprocess.run(
         [sys.executable, "-c", PROGRAM, how], capture_output=True, text=True, check=True, env=os.environ | environment
     )
-    done, count = found.stdout.split()
-    return done == "True", int(count)
+    return found.stdout.strip() == "True", found.stderr.count("Arena ")
 
 
 @pytest.mark.skipif(not sys.platform.startswith("linux"), reason="glibc's allocator is Linux's")
@@ -44,8 +41,8 @@ def test_threads_share_two_heaps():
     done, few = heaps("few")
     if not done:
         pytest.skip("this C library is not glibc")
-    assert few <= 1
-    assert heaps("many")[1] > 4
+    assert few == 2
+    assert heaps("many")[1] > 5
 
 
 @pytest.mark.skipif(not sys.platform.startswith("linux"), reason="glibc's allocator is Linux's")
