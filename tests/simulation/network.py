@@ -40,6 +40,8 @@ class SimulatedNetwork:
         self.stalled: dict[tuple[str, str], list[Any]] = {}
         # Messages of these types take that many seconds longer.
         self.delayed_types: dict[type, float] = {}
+        # Messages on these links take that many seconds longer.
+        self.distances: dict[tuple[str, str], float] = {}
         self.now = 0.0  # the simulation sets it
         self.sent = self.dropped = self.duplicated = 0  # how many messages
         self._rng = rng
@@ -62,7 +64,7 @@ class SimulatedNetwork:
         if profile.drop and rng.random() < profile.drop:
             self.dropped += 1
             return
-        wait += self.delayed_types.get(type(message), 0.0)
+        wait += self.delayed_types.get(type(message), 0.0) + self.distances.get(link, 0.0)
         copies = 1
         if profile.duplicate and rng.random() < profile.duplicate:
             copies = 2

@@ -105,7 +105,8 @@ def _count_vote(state: ServerState, message: RequestVoteResponse, now: float) ->
     if not granted:
         candidacy.reasons.append(f"{message.sender}: {message.reason or 'its log is not empty'}")
         if not message.pre_vote:
-            retry_election_soon(state, now)  # the voters that have not answered may be down, like the old leader
+            # The voters that have not answered may be down, like the old leader.
+            retry_election_soon(state, candidacy.began_at, now)
 
 
 def _decide(state: ServerState, now: float) -> None:
@@ -120,24 +121,13 @@ def _decide(state: ServerState, now: float) -> None:
         state.events.append(ElectionLost(state.current_term, pre_vote, tuple(candidacy.reasons)))
         roles.become_follower(state, state.current_term, "", now)
         if not pre_vote:
-            retry_election_soon(state, now)
+            retry_election_soon(state, candidacy.began_at, now)
     elif not pre_vote:
         roles.become_leader(state, now)
-    elif _yields(state, now):
-        reset_election_deadline(state, now)  # the rival may be unable to win
     else:
         if len(state.configuration.all_voters) > 1:
             delays.record_election(state, now)
         start_election(state, now)
-
-
-def _yields(state: ServerState, now: float) -> bool:
-    """Whether this server leaves the election to a rival, although it has won its pre-vote.
-
-    Pre-votes that have waited for the same slow disks are won at the same moment, so random timeouts cannot prevent a
-    split vote. Only the latest one starts an election.
-    """
-    return state.as_candidate.has_later_rival and state.extension.for_slow_disks(now) > 0
 
 
 def has_recorded_incarnation(state: ServerState, peer: str, incarnation: str) -> bool:
@@ -193,10 +183,18 @@ def receive_request_vote(state: ServerState, message: RequestVote, now: float) -
 
 
 def _grant_pre_vote(state: ServerState, message: RequestVote, now: float) -> None:
-    if state.role is Role.PRE_CANDIDATE and message.sender in state.as_candidate.votes:
-        state.as_candidate.has_later_rival = True  # it answered before it asked
-    else:
-        timing.wait_for_candidate(state, now)
+    """Give the sender time for its election, and give up this server's own pre-vote if the sender ranks higher.
+
+    Two servers that begin within one round trip would both win their pre-votes, and then split the vote.
+    """
+    if state.role is Role.PRE_CANDIDATE and _rank(state, message.sender) < _rank(state, state.node_id):
+        roles.become_follower(state, state.current_term, "", now)
+    timing.wait_for_candidate(state, now)
+
+
+def _rank(state: ServerState, node_id: str) -> tuple[int, str]:
+    """Return a key that sorts the servers by falling priority, and then by name."""
+    return -state.configuration.priority_of(node_id), node_id
 
 
 def _grant_vote(state: ServerState, message: RequestVote, now: float) -> None:

@@ -66,8 +66,6 @@ class Candidacy:
     leadership_transfer: bool
     # Voter -> whether it granted its vote. A voter without an answer is missing.
     votes: dict[str, bool] = field(default_factory=dict)
-    # This server has granted a pre-vote that began after this one.
-    has_later_rival: bool = False
     # When each voter was last asked. A voter that does not answer is asked again (§5.1: servers retry RPCs).
     # Raft.peer_reset() removes a voter, which is then asked at once.
     asked_at: dict[str, float] = field(default_factory=dict)

@@ -74,23 +74,32 @@ def election_extension(state: ServerState, now: float) -> float:
     return state.extension.at(now) if state.voted_at > -inf else 0.0
 
 
-def retry_election_soon(state: ServerState, now: float) -> None:
-    """A vote was refused, so there is a rival. Try again soon, at a random time.
+def retry_election_soon(state: ServerState, asked_at: float, now: float) -> None:
+    """Bring the election deadline forward, because a vote that this server asked for at `asked_at` was refused.
 
-    If the rival wins, this server will hear from the rival. If the votes were split, there is no need to wait for an
-    election timeout: a pre-vote does no harm. With slow disks, the other voters first need time to save their votes.
+    There is a rival. If the votes were split, there is no need to wait for an election timeout. But the rival may be
+    winning. Its voters grant pre-votes until they hear of that, so an immediate retry would depose it. The wait is
+    therefore one to three round trips, which also makes it unlikely that both servers retry within the same one.
+    With slow disks, the other voters first need time to save their votes.
     """
-    if may_campaign(state):
-        soon = now + state.extension.for_slow_disks(now) / 2 + state.settings.heartbeat_interval * state.rng.random()
-        state.election_deadline = min(state.election_deadline, soon)
+    if not may_campaign(state):
+        return
+    settings = state.settings
+    # The voter that refused may be nearer than the others, and a refusal that took very long has met a stall.
+    round_trip = min(max(now - asked_at, settings.heartbeat_interval), settings.election_timeout / 2)
+    wait = state.extension.for_slow_disks(now) / 2 + round_trip * (1 + 2 * state.rng.random())
+    state.election_deadline = min(state.election_deadline, now + wait)
 
 
 def wait_for_candidate(state: ServerState, now: float) -> None:
-    """This server has granted a pre-vote. With slow disks, the candidate needs time to save its term before it asks.
+    """Postpone the election deadline after granting a pre-vote, if slow disks delay the candidate's saving of its term.
 
     That can take longer than the random part of an election timeout, so without this wait the votes would be split.
+    The wait has a random part too, or all who have granted the pre-vote would begin their own at the same moment.
     """
-    state.election_deadline = max(state.election_deadline, now + state.extension.for_slow_disks(now) / 2)
+    if seconds := state.extension.for_slow_disks(now) / 2:
+        wait = seconds + state.settings.election_timeout * state.rng.random()
+        state.election_deadline = max(state.election_deadline, now + wait)
 
 
 def confirm_silence(state: ServerState, now: float) -> None:

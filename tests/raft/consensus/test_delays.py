@@ -6,7 +6,7 @@ from raftlog.raft.consensus import leases, request_vote, roles, temporary_learne
 from raftlog.raft.consensus.extension import HALF_LIFE, HALVINGS, MAX_EXTENSION, Cause
 from raftlog.raft.consensus.messages import RequestVote, SyncNotice
 from raftlog.raft.consensus.state import Role
-from tests.raft.consensus.cluster import ConsensusCluster, cluster_of
+from tests.raft.consensus.cluster import cluster_of
 
 
 @pytest.fixture
@@ -40,8 +40,8 @@ def test_a_pause_of_all_hosts_causes_no_election(three):
     assert (three.leader.node_id, three.leader.current_term) == ("a", term)
 
 
-@pytest.mark.parametrize(("sync", "wait"), [(0.0, 0.1), (2.0, 3.0)])
-def test_a_server_that_grants_a_pre_vote_lets_the_candidate_save_its_term(three, sync, wait):
+@pytest.mark.parametrize(("sync", "least", "most"), [(0.0, 0.1, 0.1), (2.0, 3.0, 3.5)])
+def test_a_server_that_grants_a_pre_vote_lets_the_candidate_save_its_term(three, sync, least, most):
     raft = three.rafts["b"]
     three.now += 1  # the leader is silent
     roles.become_follower(raft, raft.current_term + 1, "", three.now)
@@ -59,73 +59,7 @@ def test_a_server_that_grants_a_pre_vote_lets_the_candidate_save_its_term(three,
     )
     request_vote.receive_request_vote(raft, request, three.now)
     assert raft.replies[-1].vote_granted
-    assert raft.election_deadline - three.now == pytest.approx(wait)
-
-
-def ask_for_pre_votes(cluster, node_id):
-    cluster.do(node_id, lambda raft: request_vote.start_pre_vote(raft, cluster.now, "a test"))
-
-
-@pytest.fixture
-def two_fast_of_five():
-    """Nobody leads, and only "a" and "b" are not blocked by a sync."""
-    five = ConsensusCluster(*"abcde", formed=True)
-    five.now += 1
-    five.partition("ab", "cde")
-    return five
-
-
-def answer_at_once(cluster, sync=2.0):
-    """The syncs end. The voters answer the requests that have been waiting, before any new message arrives."""
-    observe(cluster, [node_id for node_id in "ab" if node_id in cluster.rafts], sync)
-    cluster.heal()
-    cluster.wire += [each for each in cluster.sent if isinstance(each, RequestVote) and each.recipient in "cde"]
-    cluster.settle()
-
-
-@pytest.mark.parametrize("order", ["ab", "ba", "aba"])
-def test_of_two_pre_votes_that_wait_for_slow_voters_only_the_later_starts_an_election(two_fast_of_five, order):
-    five = two_fast_of_five
-    for node_id in order:
-        ask_for_pre_votes(five, node_id)
-        five.settle()
-    answer_at_once(five)
-    candidates = {each.sender for each in five.sent if isinstance(each, RequestVote) and not each.pre_vote}
-    assert candidates == {five.leader.node_id} == {order[-1]}
-
-
-def test_pre_votes_that_cross_do_not_both_yield(two_fast_of_five):
-    five = two_fast_of_five
-    ask_for_pre_votes(five, "a")
-    ask_for_pre_votes(five, "b")
-    five.settle()
-    answer_at_once(five)
-    assert five.leader.current_term == 2
-
-
-def test_without_slow_disks_the_first_to_ask_wins(two_fast_of_five):
-    """Servers of higher priority ask first, and distant voters may answer only after the next server has asked."""
-    five = two_fast_of_five
-    for node_id in "ab":
-        ask_for_pre_votes(five, node_id)
-        five.settle()
-    answer_at_once(five, sync=0.0)
-    assert five.leader.node_id == "a"
-
-
-def test_a_rival_that_cannot_win_delays_the_election_by_one_timeout_at_most(two_fast_of_five):
-    five = two_fast_of_five
-    observe(five, "a", 5.0)
-    for node_id in "ab":
-        ask_for_pre_votes(five, node_id)
-        five.settle()
-    timing.wait_for_candidate(five.rafts["a"], five.now)  # for a third server
-    five.crash("b")
-    answer_at_once(five)
-    five.deliver_anyway(next(each for each in five.sent if isinstance(each, RequestVote) and each.sender == "b"))
-    assert five.rafts["a"].role is Role.PRE_CANDIDATE
-    assert five.rafts["a"].election_deadline <= five.now + 2 * five.settings.election_timeout
-    assert five.campaign("a").role is Role.LEADER
+    assert three.now + least <= raft.election_deadline <= three.now + most
 
 
 def test_a_sync_that_blocks_a_server_does_not_use_up_its_random_wait(three):
@@ -267,5 +201,5 @@ def test_one_late_sync_does_not_cost_a_successor_its_rank(three):
 @pytest.mark.parametrize(("cause", "is_delayed"), [(Cause.SLOW_DISK, True), (Cause.PAUSE, False)])
 def test_only_slow_disks_delay_the_retry_after_a_split_vote(three, cause, is_delayed):
     observe(three, "b", 2, cause)
-    timing.retry_election_soon(three.rafts["b"], three.now)
-    assert (three.rafts["b"].election_deadline > three.now + 0.1) == is_delayed
+    timing.retry_election_soon(three.rafts["b"], three.now, three.now)
+    assert (three.rafts["b"].election_deadline > three.now + 0.3) == is_delayed

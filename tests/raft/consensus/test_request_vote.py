@@ -4,6 +4,7 @@ import pytest
 
 from raftlog.raft.consensus.events import ElectionLost, IncarnationMismatch, SteppedDown
 from raftlog.raft.consensus.messages import RequestVote, RequestVoteResponse
+from raftlog.raft.consensus.request_vote import start_election
 from raftlog.raft.consensus.state import HardState, Role
 from tests.raft.consensus.cluster import ConsensusCluster, members
 from tests.raft.consensus.messages import vote_response
@@ -114,10 +115,10 @@ def test_a_lost_connection_to_the_leader_brings_an_election_within_milliseconds(
 def test_a_split_vote_is_tried_again_though_the_dead_leader_never_answers(three):
     three.crash("a")
     for node_id in "bc":
-        three.do(node_id, lambda raft: raft.suspect_leader("a", three.now))
-    three.run(0.03, step=0.03)  # both begin at the same moment
+        three.do(node_id, lambda raft: start_election(raft, three.now))
+    three.settle()
     assert all(raft.role is Role.CANDIDATE for raft in three.rafts.values())
-    three.run(0.3, step=0.001)
+    three.run(0.31, step=0.001)
     assert three.leader.current_term > 3
 
 
@@ -272,7 +273,7 @@ def test_a_split_vote_is_tried_again_soon():
     assert raft.role is Role.CANDIDATE
     cluster.deliver_anyway(vote_response("b", term=2, granted=False, reason="voted for b"))
     assert raft.role is Role.FOLLOWER
-    assert raft.election_deadline <= cluster.now + 0.1
+    assert cluster.now + 0.1 <= raft.election_deadline <= cluster.now + 0.3
 
 
 def test_learners_are_not_asked_and_do_not_campaign():
