@@ -4,9 +4,7 @@ The links are relative to the Cluster page, because live updates are rendered wi
 the admin site or the URL prefix.
 """
 
-from typing import Any, Final, NamedTuple
-
-from django.utils.translation import gettext_lazy as _
+from typing import Final, NamedTuple
 
 from raftlog.operations.status.conditions import Page
 from raftlog.operations.status.extensions import declaration_of
@@ -18,20 +16,20 @@ class PageLink(NamedTuple):
     """A link, which is shown only to those who may follow it."""
 
     url: str
-    label: Any  # a lazily translated string
+    label: str
     permission: str = ""  # empty if the standalone dashboard has the page too
 
 
 LINKS: Final = {
-    Page.MEMBERS: PageLink("members/", _("View the members")),
-    Page.ELECTIONS: PageLink("elections/", _("View the elections")),
-    Page.ACTIVITY: PageLink("activity/", _("View the activity"), "view_log"),
-    Page.LOG: PageLink("log/?kind=all", _("View the log"), "view_log"),
-    Page.CONSISTENCY: PageLink("consistency/", _("Compare the databases"), "view_cluster"),
-    Page.FAILED_CALLS: PageLink("../scheduledcall/?state=failed", _("View the failed calls"), "view_scheduledcall"),
-    Page.RETRYING_CALLS: PageLink("../scheduledcall/?state=retrying", _("View these calls"), "view_scheduledcall"),
-    Page.OVERDUE_CALLS: PageLink("../scheduledcall/?state=overdue", _("View the overdue calls"), "view_scheduledcall"),
-    Page.SCHEDULES: PageLink("../schedule/", _("View the schedules"), "view_schedule"),
+    Page.MEMBERS: PageLink("members/", "View the members"),
+    Page.ELECTIONS: PageLink("elections/", "View the elections"),
+    Page.ACTIVITY: PageLink("activity/", "View the activity", "view_log"),
+    Page.LOG: PageLink("log/?kind=all", "View the log", "view_log"),
+    Page.CONSISTENCY: PageLink("consistency/", "Compare the databases", "view_cluster"),
+    Page.FAILED_CALLS: PageLink("../scheduledcall/?state=failed", "View the failed calls", "view_scheduledcall"),
+    Page.RETRYING_CALLS: PageLink("../scheduledcall/?state=retrying", "View these calls", "view_scheduledcall"),
+    Page.OVERDUE_CALLS: PageLink("../scheduledcall/?state=overdue", "View the overdue calls", "view_scheduledcall"),
+    Page.SCHEDULES: PageLink("../schedule/", "View the schedules", "view_schedule"),
 }
 
 

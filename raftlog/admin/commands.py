@@ -7,7 +7,6 @@ from collections import Counter
 from typing import Any, Final
 
 from django.http import HttpRequest, HttpResponseBase
-from django.utils.translation import gettext as _
 
 from raftlog.admin.log_filter import FILTERED_OUTCOMES
 from raftlog.admin.log_reader import EXPECTED, log_unreadable, open_reader
@@ -115,5 +114,5 @@ def _type_text(annotation: Any) -> str:
 def duration_text(low: float, high: float) -> str:
     """For example "2–5 ms"."""
     if high == math.inf:
-        return _("over %(seconds)g s") % {"seconds": low}
+        return f"over {low:g} s"
     return f"{low:g}–{high:g} s" if high >= 1 else f"{low * 1000:g}–{high * 1000:g} ms"

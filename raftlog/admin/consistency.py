@@ -5,10 +5,9 @@ from typing import Any
 
 from django.contrib import messages
 from django.http import HttpRequest, HttpResponseBase, HttpResponseRedirect
-from django.utils.translation import gettext as _
 
 from raftlog.admin.comparisons import latest_comparison, members_of, start_comparison
-from raftlog.admin.pages import may, node_not_responding, refuse_unless, render, report_of_cluster
+from raftlog.admin.pages import may, node_not_responding, refuse_unless, render, report_of_cluster, tell
 from raftlog.admin.row_access import RowAccess
 from raftlog.admin.visible_rows import visible_differences
 from raftlog.conf import current_settings
@@ -20,7 +19,7 @@ from raftlog.operations.status.extensions import declaration_of
 from raftlog.operations.status.report import ClusterReport
 from raftlog.operations.status.sections import Found
 from raftlog.operations.status.without_node import runs_without_node
-from raftlog.templatetags.raftlog_cluster import with_code
+from raftlog.utils import clock
 
 
 def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
@@ -31,7 +30,7 @@ def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
             if not is_only_member:
                 start_comparison(report_of_cluster())
         except RaftlogError as error:
-            messages.error(request, with_code(error))
+            tell(request, messages.ERROR, str(error))
         return HttpResponseRedirect(request.path)
     if is_only_member:
         return render(request, "consistency", context | {"is_only_member": True})
@@ -65,20 +64,27 @@ def diverged_nodes(report: ClusterReport) -> set[str]:
 def result_context(request: HttpRequest, comparison: RowComparison, report: ClusterReport) -> dict[str, Any]:
     """Describe a finished comparison. It says nothing about former members, and "identical" only without a doubt."""
     found, members = comparison.found, members_of(report)
-    differences = [each for each in found["differences"] if each["node"] in members]
+    overtaken, diverged = overtaken_nodes(comparison, report), diverged_nodes(report)
+    differences = [each for each in found["differences"] if each["node"] in members.keys() - overtaken]
     doubt = why_outdated(comparison, report)
     if differences:
-        verdict, colour = sentence(found | {"differences": differences}), "ill"
+        has_steps_above = all(each["node"] in diverged for each in differences)
+        verdict, colour = sentence(found | {"differences": differences}, with_steps=not has_steps_above), "ill"
     elif doubt:
-        verdict, colour = _("Unknown."), "unknown"
+        verdict, colour = "Unknown.", "unknown"
     else:
         verdict, colour = sentence(found), "well" if found["exit_code"] == IDENTICAL else "warned"
 
     nodes = {}
     for node_id, node in found["nodes"].items():
-        if node_id in members:
-            is_in_doubt = doubt and node["result"].startswith("identical")
-            nodes[node_id] = node | {"result": _("unknown")} if is_in_doubt else node
+        if node_id not in members:
+            continue
+        if node_id in overtaken or (doubt and node["result"].startswith("identical")):
+            nodes[node_id] = node | {"result": "unknown", "standing": "", "error": ""}
+        elif node_id in diverged and node["standing"]:  # "Needs attention" has the whole text
+            nodes[node_id] = node | {"standing": "diverged"}
+        else:
+            nodes[node_id] = node
 
     access, lines = RowAccess(request), []
     for each in differences:
@@ -87,17 +93,28 @@ def result_context(request: HttpRequest, comparison: RowComparison, report: Clus
     return {"verdict": verdict, "colour": colour, "doubt": doubt, "nodes": nodes, "lines": lines}
 
 
+def overtaken_nodes(comparison: RowComparison, report: ClusterReport) -> set[str]:
+    """Return the nodes that differed and may have been repaired, which takes a restart, and report nothing now."""
+    age = clock.wall_microseconds() / 1_000_000 - comparison.began_at
+    different = {each["node"] for each in comparison.found["differences"]}
+    restarted = {node_id for node_id, row in members_of(report).items() if row.reachable and 0 < row.uptime < age}
+    return (different & restarted) - diverged_nodes(report)
+
+
 def why_outdated(comparison: RowComparison, report: ClusterReport) -> str:
     """Return why a finished comparison may not describe the cluster as it is now, or ""."""
     different = {each["node"] for each in comparison.found["differences"]}
     if diverged_nodes(report) - different or (known_divergences(report) and not different):
-        return _("The nodes report a difference that this comparison did not find.")
+        return "The nodes report a difference that this comparison did not find."
+    if overtaken := overtaken_nodes(comparison, report):
+        nodes = ", ".join(sorted(overtaken))
+        return f"This result is outdated, because a restart may have repaired the difference on {nodes}. Compare again."
     if comparison.incarnations != {node_id: row.logged_incarnation for node_id, row in members_of(report).items()}:
-        return _("The members have changed since this comparison.")
+        return "The members have changed since this comparison."
     # Only a node itself reports its divergence.
     silent = [name for name, row in members_of(report).items() if not row.reachable]
     if unconfirmed := sorted(set(silent) & set(comparison.found["identical"])):
-        return _("No response from %(nodes)s, whose data may have changed since.") % {"nodes": ", ".join(unconfirmed)}
+        return f"No response from {', '.join(unconfirmed)}, whose data may have changed since."
     return ""
 
 
@@ -109,7 +126,7 @@ def hashes(report: ClusterReport) -> dict[str, Any]:
         return {"problem": node_not_responding(error)}
     fingerprint = status.fingerprint
     if not fingerprint:
-        return {"problem": _("This node keeps no running hash. Set ENGINE to one of the backends in raftlog.backends.")}
+        return {"problem": "This node keeps no running hash. Set ENGINE to one of the backends in raftlog.backends."}
     return {
         "node_id": status.node_id,
         "applied": status.last_applied,

@@ -3,7 +3,7 @@
 import math
 from typing import Any, Final
 
-from raftlog.operations.status.cells import role_word
+from raftlog.operations.status.cells import has_diverged, member_state
 from raftlog.operations.status.report import ClusterReport, MemberReport
 
 WIDTH, HEIGHT, RADIUS = 460, 270, 28  # the diagram's size, and the radius of a node
@@ -29,7 +29,7 @@ def picture(report: ClusterReport) -> dict[str, Any]:
         half_width = max(RADIUS, LETTER_WIDTH * (len(row.node_id) + 2) // 2)  # a long name widens the node
         nodes.append(
             {"x": round(x, 1), "y": round(y, 1), "state": state_of(row), "row": row}
-            | {"label": label_of(row), "label_y": label_y, "half_width": half_width}
+            | {"label": label_of(row, report), "label_y": label_y, "half_width": half_width}
         )
     links = []
     for number, row in enumerate(rows):
@@ -55,10 +55,10 @@ def state_of(row: MemberReport) -> str:
     return row.role if row.up else "ill"
 
 
-def label_of(row: MemberReport) -> str:
+def label_of(row: MemberReport, report: ClusterReport) -> str:
     """The text below the node's name."""
-    if not row.reachable:
-        return "the only member" if row.up else "cannot be reached"
-    if row.kind in ("learner", "joining", "leaving", "waiting"):
+    if row.up and not row.reachable:
+        return "the only member"
+    if row.reachable and row.kind in ("learner", "joining", "leaving", "waiting") and not has_diverged(row, report):
         return row.kind
-    return role_word(row.role)
+    return member_state(row, report)

@@ -5,7 +5,6 @@ import threading
 from typing import Any, Final
 
 from django.http import HttpRequest, HttpResponseBase
-from django.utils.translation import gettext as _
 from msgspec.structs import asdict
 
 from raftlog.admin.pages import TIMEOUT, render, report_of_cluster
@@ -43,14 +42,14 @@ def fragment_context(report: ClusterReport) -> dict[str, Any]:
 def summary(report: ClusterReport, terms: list[dict[str, Any]]) -> str:
     """Say in one sentence who leads, for how long, and why."""
     if report.runs_in_clients:
-        return _("This host is the only member, so it always leads.")
+        return "This host is the only member, so it always leads."
     if report.leader_id is None:
-        return _("The cluster has no leader, and cannot accept writes until a majority elects one.")
+        return "The cluster has no leader, and cannot accept writes until a majority elects one."
     if not terms or terms[0]["term"] != report.term:
-        return _("Node %(leader_id)s is the leader.") % {"leader_id": report.leader_id}
+        return f"Node {report.leader_id} is the leader."
     if terms[0]["reason"]:
-        return _("Node %(leader_id)s has been the leader for %(duration)s, since %(reason)s.") % terms[0]
-    return _("Node %(leader_id)s has been the leader for %(duration)s.") % terms[0]
+        return "Node {leader_id} has been the leader for {duration}, since {reason}.".format(**terms[0])
+    return "Node {leader_id} has been the leader for {duration}.".format(**terms[0])
 
 
 class SharedAnswer:
@@ -114,7 +113,7 @@ def terms_of(events: list[dict[str, Any]]) -> list[dict[str, Any]]:
                 "since": moment(event["at"]),
                 "at": event["at"],
                 "seconds": seconds,
-                "duration": format_duration(seconds) if seconds >= 2 else _("under 2 seconds"),
+                "duration": format_duration(seconds) if seconds >= 2 else "under 2 seconds",
                 "reason": reason_for(cause_of(before), "" if previous is None else first[previous]["leader_id"]),
             }
         )
@@ -128,11 +127,11 @@ def reason_for(cause: dict[str, Any] | None, previous_leader: str) -> str:
         return ""
     names = {"node": cause["node_id"], "leader": previous_leader}
     if cause["kind"] == "pre-candidate":
-        return "" if previous_leader in ("", cause["node_id"]) else _("node %(leader)s stopped responding") % names
+        return "" if previous_leader in ("", cause["node_id"]) else "node {leader} stopped responding".format(**names)
     clauses = {
-        "transfer": _("node %(node)s transferred leadership"),
-        "transfer-abandoned": _("node %(node)s abandoned a leadership transfer"),
-        "stepped-down": _("node %(node)s stepped down"),
+        "transfer": "node %(node)s transferred leadership",
+        "transfer-abandoned": "node %(node)s abandoned a leadership transfer",
+        "stepped-down": "node %(node)s stepped down",
     }
     clause, detail = clauses[cause["kind"]] % names, cause["text"].partition(": ")[2]
     return f"{clause} ({detail})" if detail else clause

@@ -18,7 +18,6 @@ from urllib.parse import parse_qs
 from django.core.signing import BadSignature, TimestampSigner
 from django.http import HttpResponse, parse_cookie
 from django.template import Engine
-from django.utils.translation import gettext, gettext_noop
 
 from raftlog.admin.pages import path_of, report_of_cluster
 from raftlog.admin.tabs import LIVE, PAGES, module_of
@@ -53,7 +52,7 @@ HEADERS: Final = {
         " form-action 'none'; frame-ancestors 'none'"
     ),
 }
-REFUSED: Final = gettext_noop(
+REFUSED: Final = (
     "This page requires a one-time link, valid for 5 minutes. To get one, run this on any host: "
     "manage.py raft dashboard-url\n"
 )
@@ -130,7 +129,7 @@ class LinkedPages:
             return refused()
         page = name.rstrip("/") or "cluster"
         if page not in LIVE:
-            text = gettext("Page not found. Use the tabs to navigate.\n")
+            text = "Page not found. Use the tabs to navigate.\n"
             return HttpResponse(text, status=404, content_type="text/plain; charset=utf-8", headers=HEADERS)
         return HttpResponse(self._render(page, "../" if name else ""), headers=HEADERS)
 
@@ -183,16 +182,12 @@ class LinkedPages:
 
 def refused() -> HttpResponse:
     return HttpResponse(
-        hints.for_playground(gettext(REFUSED)), status=403, content_type="text/plain; charset=utf-8", headers=HEADERS
+        hints.for_playground(REFUSED), status=403, content_type="text/plain; charset=utf-8", headers=HEADERS
     )
 
 
 @cache
 def templates() -> Engine:
     """Return an engine for raftlog's templates, because the project's own may not be able to load them."""
-    libraries = {
-        "i18n": "django.templatetags.i18n",
-        "l10n": "django.templatetags.l10n",
-        "raftlog_cluster": "raftlog.templatetags.raftlog_cluster",
-    }
+    libraries = {"raftlog_cluster": "raftlog.templatetags.raftlog_cluster"}
     return Engine(dirs=[PACKAGE / "templates"], libraries=libraries)

@@ -18,7 +18,6 @@ from channels.consumer import AsyncConsumer
 from channels.security.websocket import AllowedHostsOriginValidator
 from django.http import HttpRequest, JsonResponse
 from django.template.loader import render_to_string
-from django.utils.translation import gettext as _
 
 from raftlog.admin import tickets
 from raftlog.admin.member_history import history_context
@@ -108,8 +107,8 @@ class LiveConsumer(AsyncConsumer):  # type: ignore[misc]
             except Exception as error:  # noqa: BLE001  (depends on the project's channel layer)
                 reason = f"{type(error).__name__}: {error}"
                 logger.info("live updates are off: %s", reason, extra=log_fields("live_off", reason=reason))
-                text = _("The channel layer is not responding (%(error)s). Check CHANNEL_LAYERS.")
-                await self._send_json(off=text % {"error": type(error).__name__})
+                text = f"The channel layer is not responding ({type(error).__name__}). Check CHANNEL_LAYERS."
+                await self._send_json(off=text)
                 await asyncio.sleep(RETRY)
 
     async def _forward(self, channels: Any, channel: str) -> None:
@@ -119,7 +118,7 @@ class LiveConsumer(AsyncConsumer):  # type: ignore[misc]
                 async with asyncio.timeout(SILENCE):
                     message = await channels.receive(channel)
             except TimeoutError:
-                await self._send_json(off=_("No reports are arriving over the channel layer. Check CHANNEL_LAYERS."))
+                await self._send_json(off="No reports are arriving over the channel layer. Check CHANNEL_LAYERS.")
                 return
             report = msgspec.convert(message["report"], ClusterReport)
             html = await sync_to_async(fragment, thread_sensitive=False)(self._ticket.page, report, self._ticket.rights)
@@ -139,10 +138,11 @@ def fragment(page: str, report: ClusterReport, rights: set[str]) -> str:
     context = module_of(page).fragment_context(report)
     context["rights"] = rights
     context |= {"may_change": "change_members" in rights, "may_transfer": "transfer_leadership" in rights}
-    html = render_to_string(f"admin/raftlog/cluster/_{page}.html", context)
+    parts = [f"admin/raftlog/cluster/_{page}.html"]
     if page == "members" and not report.runs_in_clients:  # the standalone dashboard must not show who made a change
-        html += render_to_string("admin/raftlog/cluster/_member_history.html", history_context())
-    return html
+        parts.append("admin/raftlog/cluster/_member_history.html")
+        context |= history_context()
+    return render_to_string("admin/raftlog/cluster/_fragment.html", context | {"parts": parts})
 
 
 def poll(request: HttpRequest, page: str) -> JsonResponse:

@@ -13,7 +13,6 @@ from django.db import router
 from django.db.models import Model
 from django.http import HttpRequest, HttpResponseBase
 from django.utils.text import capfirst
-from django.utils.translation import gettext as _
 
 from raftlog import parts
 from raftlog.admin.log_filter import ALL, FILTERED_OUTCOMES, KINDS, FilterForm, LogFilter
@@ -41,6 +40,7 @@ from raftlog.commands.registry import registry
 from raftlog.conf import Settings, current_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.inspection.entries import Visibility
+from raftlog.utils.english import english_text
 
 PAGE_ENTRIES: Final = 50
 SEARCH_TIME: Final = 0.3  # seconds after which a page shows what it has found. log.js then continues the search
@@ -115,28 +115,28 @@ def search(
 def filters(
     request: HttpRequest, settings: Settings, visible: Visibility, names: dict[str, str], user: str
 ) -> Iterable[SidebarFilter]:
-    everything = [("", _("All"))]
-    yield SidebarFilter(request, "kind", _("kind"), KINDS.items())
+    everything = [("", "All")]
+    yield SidebarFilter(request, "kind", "kind", KINDS.items())
     outcomes = [(name, OUTCOMES[name]) for name in FILTERED_OUTCOMES]
-    yield SidebarFilter(request, "outcome", _("outcome"), [*everything, *outcomes])
+    yield SidebarFilter(request, "outcome", "outcome", [*everything, *outcomes])
     with_own = request.GET.get("kind") == ALL
     known = [name for name in registry.known() if with_own or not parts.is_system_command(name)]
     commands = sorted({*known, request.GET.get("command", "")} - {""})
-    yield SidebarFilter(request, "command", _("command"), [*everything, *zip(commands, commands, strict=True)])
+    yield SidebarFilter(request, "command", "command", [*everything, *zip(commands, commands, strict=True)])
     if visible.arguments:  # a site has too many users to list, so these are the ones on this page
         users = sorted(names.items(), key=lambda pair: pair[1].lower())
         yield SidebarFilter(
-            request, "actor", _("actor"), [*everything, *users], selected=user, input_label=_("Username or key")
+            request, "actor", "actor", [*everything, *users], selected=user, input_label="Username or key"
         )
     if request.GET.get("model"):
         chosen = [(key, key)] if (key := request.GET.get("object")) else []
-        yield SidebarFilter(request, "object", _("object"), [*everything, *chosen], input_label=_("Primary key"))
+        yield SidebarFilter(request, "object", "object", [*everything, *chosen], input_label="Primary key")
     models = [
         model
         for model in replicated_models(settings)
         if with_own or not is_own_model(model) or model._meta.label_lower == request.GET.get("model")
     ]
-    yield SidebarFilter(request, "model", _("model"), [*everything, *model_choices(models)])
+    yield SidebarFilter(request, "model", "model", [*everything, *model_choices(models)])
 
 
 def replicated_models(settings: Settings) -> list[type[Model]]:
@@ -150,5 +150,7 @@ def replicated_models(settings: Settings) -> list[type[Model]]:
 
 def model_choices(models: list[type[Model]]) -> list[tuple[str, str]]:
     metas = [model._meta for model in models]
-    names = {meta.label_lower: f"{capfirst(meta.verbose_name_plural)} ({meta.app_label})" for meta in metas}
+    names = {
+        meta.label_lower: f"{capfirst(english_text(meta.verbose_name_plural))} ({meta.app_label})" for meta in metas
+    }
     return sorted(names.items(), key=lambda pair: pair[1])

@@ -9,11 +9,11 @@ from urllib.parse import urlencode
 import msgspec
 from django.contrib.auth import get_user_model
 from django.http import Http404, HttpRequest, HttpResponseBase
-from django.utils.text import Truncator, capfirst
-from django.utils.translation import gettext as _
+from django.utils.text import capfirst
 
 from raftlog.admin.log_reader import log_unreadable, open_reader
 from raftlog.admin.log_sentences import (
+    MAX_CHANGES,
     VERBS,
     admin_url,
     user_names,
@@ -39,15 +39,15 @@ from raftlog.operations.inspection.secrets import database_message
 from raftlog.raft.consensus.entries import proposal_key
 from raftlog.raft.server.ports import APPLIED, FAILED
 from raftlog.utils import hints
+from raftlog.utils.english import english_text
 
-MAX_CHANGES: Final = 200  # that the page lists
 MAX_VALUE: Final = 2_000  # characters of an argument or a result
 
 
 def view(request: HttpRequest, context: dict[str, Any], index: int) -> HttpResponseBase:
     settings, access = current_settings(), RowAccess(request)
     visible = visibility_for(access)
-    context["title"] = _("Entry %(index)s") % {"index": f"{index:,}"}
+    context["title"] = f"Entry {index:,}"
     try:
         with open_reader(settings, access) as reader:
             is_in_log = reader.source.first_index <= index <= reader.source.last_index
@@ -58,10 +58,11 @@ def view(request: HttpRequest, context: dict[str, Any], index: int) -> HttpRespo
 
     applied_at, result = application_of(settings, item)
     changes = [change for change in item.get("changes", ()) if change["operation"] != "counter"]
-    entry = worded(without_bookkeeping(item), user_names(access, users_of([item])))
-    display = FieldDisplay(access)
-    display.look_up(each for each in changes[:MAX_CHANGES] if each["operation"] in VERBS)
-    rows = [changed_row(request, item, each, display) for each in changes[:MAX_CHANGES] if each["operation"] in VERBS]
+    names, display = user_names(access, users_of([item])), FieldDisplay(access)
+    row_changes = [each for each in changes[:MAX_CHANGES] if each["operation"] in VERBS]
+    display.look_up(row_changes)
+    entry = worded(without_bookkeeping(item), names)
+    rows = [changed_row(request, item, each, display) for each in row_changes]
     context |= {
         "item": item,
         "entry": entry,
@@ -73,9 +74,7 @@ def view(request: HttpRequest, context: dict[str, Any], index: int) -> HttpRespo
         "result": as_text(item["result"]) if "result" in item and visible.arguments else "",
         "rows": rows,
         "other_changes": [
-            Truncator(change_line(each)).chars(MAX_VALUE)
-            for each in changes[:MAX_CHANGES]
-            if each["operation"] not in VERBS
+            as_cell(change_line(each), MAX_VALUE) for each in changes[:MAX_CHANGES] if each["operation"] not in VERBS
         ],
         "unlisted": max(len(changes) - MAX_CHANGES, 0),
         "calls": [(each["call"], each["command"]) for each in items if len(items) > 1],
@@ -141,7 +140,7 @@ def changed_row(
     model, key, operation = models_by_table().get(change["table"]), key_of(change), change["operation"]
     row: dict[str, Any] = {
         "action": capfirst(VERBS[operation]),
-        "model": capfirst(model._meta.verbose_name) if model else change["table"],
+        "model": capfirst(english_text(model._meta.verbose_name)) if model else change["table"],
         "key": key or ", ".join(f"{name} {as_cell(value)}" for name, value in (change.get("key") or {}).items()),
         "columns": display.new_values(change),
         "is_hidden": change.get("key") is None and change.get("values") is None,
@@ -155,4 +154,4 @@ def changed_row(
 
 
 def as_text(value: Any) -> str:
-    return Truncator(pprint.pformat(readable(value), width=100, sort_dicts=False)).chars(MAX_VALUE)
+    return as_cell(pprint.pformat(readable(value), width=100, sort_dicts=False), MAX_VALUE)

@@ -1,28 +1,23 @@
-"""The filters and the search of the "Log" page.
+"""The filters of the "Log" page.
 
 matches() decides, and sees only values that the viewer may see. Describing an entry takes far longer than reading it,
-so may_match() first rules out most entries from their payload.
+so may_match() first rules out most entries from their payload. It cannot do that for the words of a search, which may
+match a field's label or a related object's name.
 """
 
-import datetime
-import re
 import uuid
-from collections.abc import Iterator
-from contextlib import suppress
-from decimal import Decimal
 from typing import Any, Final
 
-import msgspec
 from django import forms
 from django.apps import apps
 from django.db.models import Model
-from django.utils.text import smart_split, unescape_string_literal
-from django.utils.translation import gettext_lazy as _
 
 from raftlog import parts
+from raftlog.admin.english_form import EnglishForm
 from raftlog.admin.log_reader import EXPECTED
 from raftlog.admin.log_rows import rows_of
-from raftlog.admin.log_sentences import is_bookkeeping_table, users_named
+from raftlog.admin.log_search import LogSearch
+from raftlog.admin.log_sentences import is_bookkeeping_table
 from raftlog.admin.permissions import visibility_for
 from raftlog.admin.row_access import RowAccess
 from raftlog.admin.stored_values import key_as_text, key_of
@@ -37,8 +32,6 @@ from raftlog.apply.transactions.write_set import (
     decode_outline,
     decode_write_set,
 )
-from raftlog.commands.failures import decrypt_failure
-from raftlog.commands.values.encryption import KeyMissing, decrypt
 from raftlog.exceptions.consensus import InvalidEntry
 from raftlog.operations.inspection.entries import FAILED, REJECTED, ROLLED_BACK, SUCCEEDED
 from raftlog.raft.consensus.entries import HEADER_BYTES, SCHEMA, TRANSACTION
@@ -46,11 +39,11 @@ from raftlog.raft.server import ports
 
 ALL: Final = "all"
 KINDS: Final = {
-    "": _("Commands and transactions"),
-    "command": _("Commands"),
-    "transaction": _("Transactions"),
-    "schema": _("Schema changes"),
-    ALL: _("Everything, with bookkeeping"),
+    "": "Commands and transactions",
+    "command": "Commands",
+    "transaction": "Transactions",
+    "schema": "Schema changes",
+    ALL: "Everything, with bookkeeping",
 }
 # The entries that can have an item of each kind. A command that changes the schema is in a schema entry.
 _ENTRY_KINDS: Final = {
@@ -62,7 +55,7 @@ _ENTRY_KINDS: Final = {
 FILTERED_OUTCOMES: Final = (SUCCEEDED, EXPECTED, FAILED, ROLLED_BACK, REJECTED)
 
 
-class FilterForm(forms.Form):
+class FilterForm(EnglishForm):
     before = forms.IntegerField(required=False, min_value=1)
     kind = forms.ChoiceField(required=False, choices=list(KINDS.items()))
     outcome = forms.ChoiceField(required=False, choices=[(name, name) for name in FILTERED_OUTCOMES])
@@ -78,14 +71,14 @@ class FilterForm(forms.Form):
         try:
             return apps.get_model(label)._meta.concrete_model if label else None
         except LookupError, ValueError:
-            raise forms.ValidationError(_("There is no model %(label)s."), params={"label": label}) from None
+            raise forms.ValidationError("There is no model %(label)s.", params={"label": label}) from None
 
     def clean_object(self) -> str:
         model, given = self.cleaned_data.get("model"), self.cleaned_data["object"]
         if not given:
             return ""
         if model is None or (key := key_as_text(model, given)) is None:
-            raise forms.ValidationError(_("To filter by object, choose a model and enter one of its primary keys."))
+            raise forms.ValidationError("To filter by object, choose a model and enter one of its primary keys.")
         return key
 
 
@@ -96,10 +89,7 @@ class LogFilter:
         self._kind, self._outcome, self._command = wanted["kind"], wanted["outcome"], wanted["command"]
         self._user, self._access = user, access
         self._visible = visibility_for(access)
-        # Each word of the search, and the keys of the users with that name. An entry has only its actor's key.
-        self._words = {
-            word.lower(): users_named(access, word) if self._visible.arguments else [] for word in _terms(wanted["q"])
-        }
+        self._search = LogSearch(wanted["q"], access)
         model, key = wanted["model"], wanted["object"]
         # Asking first also exempts a row from the limit on lookups in a large entry.
         self._is_object_hidden = bool(key) and not access.shows(model, key)
@@ -112,16 +102,11 @@ class LogFilter:
                 self._stored_keys |= dict.fromkeys(names_in_feed(owner), _stored_forms(owner, row_key))
         self._tables |= frozenset(self._keys)
         self._is_for_object = bool(key)
-        # How far a search gets in its time would tell others whether a hidden value contains a word.
-        searched = self._words if self._visible.statements else {}
-        self._needles = [
-            [*_needles(word), *(key.encode().lower() for key in users)] for word, users in searched.items()
-        ]
 
     @property
     def reads_values(self) -> bool:
         """Whether matches() must not get a hidden row. Without words, it hides the one row that it compares."""
-        return bool(self._words)
+        return bool(self._search.words)
 
     @property
     def shows_bookkeeping(self) -> bool:
@@ -137,7 +122,7 @@ class LogFilter:
             and self._command in ("", item.get("command"))
             and self._user in ("", actor)
             and (not self._tables or any(map(self._is_wanted_row, item.get("changes", ()))))
-            and all(actor in users or _mentions(item, word) for word, users in self._words.items())
+            and self._search.matches(item)
         )
 
     def _has_kind(self, item: dict[str, Any]) -> bool:
@@ -165,10 +150,6 @@ class LogFilter:
             return False
         if self._kind != ALL and payload[0] not in _ENTRY_KINDS[self._kind]:
             return False
-        if self._needles:
-            lowered = b"".join([payload, *_decrypted_parts(payload)]).lower()
-            if not all(any(needle in lowered for needle in needles) for needles in self._needles):
-                return False
         if payload[0] not in (TRANSACTION, SCHEMA):
             return True
         outline = decode_outline(payload)
@@ -211,15 +192,6 @@ class LogFilter:
         return False
 
 
-def _decrypted_parts(payload: bytes) -> Iterator[bytes]:
-    """Yield the arguments and the outcome of each call in an entry."""
-    outline = decode_outline(payload) if payload[0] in (TRANSACTION, SCHEMA) else None
-    for call in outline.group.calls if outline is not None and outline.group is not None else ():
-        with suppress(KeyMissing):
-            yield decrypt(call.body)
-            yield decrypt_failure(call.result).text.encode() if call.status == ports.FAILED else decrypt(call.result)
-
-
 def is_bookkeeping(item: dict[str, Any]) -> bool:
     """Whether a call or a transaction is Django's or raftlog's own, or is a second copy of an entry."""
     if item.get("reason") == DUPLICATE:
@@ -238,48 +210,3 @@ def _stored_forms(model: type[Model], key: str) -> list[Any]:
     if isinstance(value, uuid.UUID):
         return [key, value.hex]
     return [key, value] if isinstance(value, int | str) and not isinstance(value, bool) else []
-
-
-def _terms(query: str) -> Iterator[str]:
-    """Split a search as the admin does, where quotes keep a phrase together."""
-    for term in smart_split(query):
-        is_quoted = len(term) > 1 and term[0] in "\"'" and term[-1] == term[0]
-        if term := unescape_string_literal(term) if is_quoted else term:
-            yield term
-
-
-def _mentions(item: dict[str, Any], word: str) -> bool:
-    return any(_has_word(value, word) for value in _searched_values(item))
-
-
-def _searched_values(item: dict[str, Any]) -> Iterator[Any]:
-    for name in ("command", "actor", "arguments", "idempotency_key", "result", "exception", "message", "tables"):
-        yield from _leaves(item.get(name))
-    for change in item.get("changes", ()):
-        yield from _leaves([change.get("key"), change.get("values"), change.get("sql")])
-
-
-def _leaves(value: Any) -> Iterator[Any]:
-    if isinstance(value, dict | list | tuple | set | frozenset):
-        for each in value.values() if isinstance(value, dict) else value:
-            yield from _leaves(each)
-    else:
-        yield value
-
-
-def _has_word(value: Any, word: str) -> bool:
-    if type(value) in (str, Decimal, datetime.date):
-        return word in str(value).lower()
-    return type(value) in (int, float, uuid.UUID) and word == str(value)
-
-
-def _needles(word: str) -> list[bytes]:
-    """Return byte strings of which a lowercased payload contains one if _has_word() is true for any of its values."""
-    needles = [max(re.split(r"[^\x00-\x7f]", word), key=len).encode()]  # bytes.lower() only knows ASCII
-    with suppress(ValueError, OverflowError):
-        needles.append(msgspec.msgpack.encode(int(word)).lower())
-    with suppress(ValueError):
-        needles.append(msgspec.msgpack.encode(float(word)).lower())
-    with suppress(ValueError):
-        needles.append(uuid.UUID(word).bytes.lower())
-    return needles

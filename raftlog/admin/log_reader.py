@@ -4,8 +4,6 @@ import contextlib
 from collections.abc import Iterator
 from typing import Any, Final
 
-from django.utils.translation import gettext as _
-
 from raftlog.admin.permissions import visibility_for
 from raftlog.admin.row_access import RowAccess
 from raftlog.admin.stored_values import split_by_row
@@ -69,5 +67,5 @@ def open_reader(settings: Settings, access: RowAccess | None, *, hides_rows: boo
 
 def log_unreadable(error: Exception) -> str:
     if isinstance(error, NoLog):
-        return _("This host has no log yet. The first write to the replicated database creates it.")
-    return _("This host's log cannot be read (%(error)s).") % {"error": error}
+        return "This host has no log yet. The first write to the replicated database creates it."
+    return f"This host's log cannot be read ({error})."

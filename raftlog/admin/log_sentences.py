@@ -9,9 +9,7 @@ from django.contrib.auth import get_user_model
 from django.db.models import Model
 from django.http import HttpRequest
 from django.urls import NoReverseMatch, reverse
-from django.utils.text import capfirst, get_text_list
-from django.utils.translation import gettext as _
-from django.utils.translation import gettext_lazy
+from django.utils.text import capfirst
 
 from raftlog import parts
 from raftlog.admin.log_reader import EXPECTED
@@ -21,23 +19,25 @@ from raftlog.admin.stored_values import key_as_text, key_of
 from raftlog.apply.metadata.table_names import models_by_table
 from raftlog.operations.inspection import entries
 from raftlog.operations.inspection.entries import shorten, summary_of, time_of
+from raftlog.utils.english import english_text
 
 OUTCOMES: Final = {
-    entries.SUCCEEDED: gettext_lazy("Succeeded"),
-    EXPECTED: gettext_lazy("Expected exception"),
-    entries.FAILED: gettext_lazy("Failed"),
-    entries.ROLLED_BACK: gettext_lazy("Rolled back"),
-    entries.REJECTED: gettext_lazy("Rejected"),
-    entries.PENDING: gettext_lazy("Pending"),
-    entries.UNKNOWN: gettext_lazy("Unknown"),
+    entries.SUCCEEDED: "Succeeded",
+    EXPECTED: "Expected exception",
+    entries.FAILED: "Failed",
+    entries.ROLLED_BACK: "Rolled back",
+    entries.REJECTED: "Rejected",
+    entries.PENDING: "Pending",
+    entries.UNKNOWN: "Unknown",
 }
 # By the operation of a change.
 VERBS: Final = {
-    "insert": gettext_lazy("added"),
-    "update": gettext_lazy("changed"),
-    "add": gettext_lazy("changed"),
-    "delete": gettext_lazy("deleted"),
+    "insert": "added",
+    "update": "changed",
+    "add": "changed",
+    "delete": "deleted",
 }
+MAX_CHANGES: Final = 200  # that an entry's page lists
 MAX_LISTED_KEYS: Final = 3
 MAX_SUMMARIZED_CHANGES: Final = 30  # more than fit in the 200 characters that the list shows of a sentence
 MAX_LISTED_FIELDS: Final = 5  # of each row, in the list
@@ -74,13 +74,18 @@ def admin_url(request: HttpRequest, model: type[Model], key: str) -> str:
 
 def changes_sentence(changes: Iterable[dict[str, Any]]) -> str:
     """For example "Changed accounts 1 and 2 and added transfer 17.", or "" if no rows have changed."""
-    phrases: list[Any] = [f"{verb} {_objects(table, group)}" for (verb, table), group in _grouped(changes).items()]
-    return f"{capfirst(str(get_text_list(phrases, _('and'))))}." if phrases else ""
+    phrases = [f"{verb} {_objects(table, group)}" for (verb, table), group in _grouped(changes).items()]
+    return f"{capfirst(_enumerated(phrases))}." if phrases else ""
+
+
+def _enumerated(words: list[str]) -> str:
+    """For example "1, 2 and 3"."""
+    return f"{', '.join(words[:-1])} and {words[-1]}" if len(words) > 1 else "".join(words)
 
 
 def _grouped(changes: Iterable[dict[str, Any]]) -> dict[tuple[str, str], list[dict[str, Any]]]:
     """Return the changes of rows by their verb and their table."""
-    verbs = {operation: str(VERBS.get(operation, VERBS["update"])) for operation in (*VERBS, "statement", "commit")}
+    verbs = {operation: VERBS.get(operation, VERBS["update"]) for operation in (*VERBS, "statement", "commit")}
     grouped: dict[tuple[str, str], list[dict[str, Any]]] = {}
     for change in changes:
         if "table" in change and change["operation"] in verbs:
@@ -104,16 +109,16 @@ def rows_with_values(item: dict[str, Any]) -> list[dict[str, Any]]:
 
 def _objects(table: str, changes: list[dict[str, Any]]) -> str:
     if (model := models_by_table().get(table)) is not None:
-        one, many = model._meta.verbose_name, model._meta.verbose_name_plural
+        one, many = english_text(model._meta.verbose_name), english_text(model._meta.verbose_name_plural)
     else:
-        one, many = _("row of %(table)s") % {"table": table}, _("rows of %(table)s") % {"table": table}
+        one, many = f"row of {table}", f"rows of {table}"
     if any(change["operation"] == "commit" for change in changes):  # the transaction's rows are in fragments
-        return str(many)
+        return many
     count = sum(change.get("count", 1) for change in changes)
     keys: list[Any] = list(dict.fromkeys(map(key_of, changes))) if count <= MAX_LISTED_KEYS else [None]
     if None in keys:
         return f"{count:,} {one if count == 1 else many}"
-    return f"{one if len(keys) == 1 else many} {get_text_list(keys, _('and'))}"
+    return f"{one if len(keys) == 1 else many} {_enumerated(keys)}"
 
 
 def listed_values(item: dict[str, Any], display: FieldDisplay) -> list[dict[str, Any]]:
@@ -138,8 +143,8 @@ def ending_of(call: dict[str, Any]) -> str:
     """For example "returned 17" or "raised OutOfStock: 0 left"."""
     if "exception" in call:
         name = call["exception"].rpartition(".")[2]
-        return _("raised %(error)s") % {"error": f"{name}: {call['message']}" if call["message"] else name}
-    return "" if call["result"] is None else _("returned %(result)s") % {"result": shorten(readable(call["result"]))}
+        return f"raised {name}: {call['message']}" if call["message"] else f"raised {name}"
+    return "" if call["result"] is None else f"returned {shorten(readable(call['result']))}"
 
 
 def worded(item: dict[str, Any], names: dict[str, str]) -> dict[str, Any]:
@@ -147,9 +152,9 @@ def worded(item: dict[str, Any], names: dict[str, str]) -> dict[str, Any]:
     is_call = "command" in item
     sentence = changes_sentence(item.get("changes", ())) if item["kind"] != "schema" else ""
     if item.get("repeat"):
-        sentence = _("Not run again, because its idempotency key had a result.")
+        sentence = "Not run again, because its idempotency key had a result."
     elif item.get("will_retry"):
-        sentence = _("Postponed for another attempt.")
+        sentence = "Postponed for another attempt."
     elif not (is_call or sentence):
         sentence = ": ".join(filter(None, [capfirst(item["kind"]), summary_of(item)]))
     user = item["actor"]["user"] if item.get("actor") else ""
@@ -171,7 +176,7 @@ def worded(item: dict[str, Any], names: dict[str, str]) -> dict[str, Any]:
 
 def user_names(access: RowAccess, keys: Iterable[str]) -> dict[str, str]:
     """Return a name for each user's key: the username if the viewer may see the username, and otherwise "User 7"."""
-    names = {key: _("User %(key)s") % {"key": key} for key in keys if key}
+    names = {key: f"User {key}" for key in keys if key}
     model = get_user_model()
     valid = [key for key in names if key_as_text(model, key) is not None]
     try:

@@ -1,6 +1,7 @@
-"""Shows columns, arguments and results as the admin shows values. Secrets are hidden before this (log_reader.py)."""
+"""Shows columns, arguments and results as an English admin would. Secrets are hidden before this (log_reader.py)."""
 
 import datetime
+import re
 import uuid
 from collections import defaultdict
 from collections.abc import Hashable, Iterable
@@ -8,7 +9,7 @@ from contextlib import suppress
 from decimal import Decimal
 from typing import Any, Final
 
-from django.contrib.admin.utils import display_for_field, display_for_value
+from django.contrib.admin.utils import display_for_field
 from django.db import models
 from django.utils.safestring import SafeString
 from django.utils.text import capfirst
@@ -18,6 +19,7 @@ from raftlog.admin.stored_values import has_one_spelling, python_value
 from raftlog.apply.metadata.table_names import models_by_table
 from raftlog.commands.values.secret_values import HIDDEN_NAME
 from raftlog.operations.inspection.secrets import is_hidden
+from raftlog.utils.english import english_text, in_english, value_text
 
 MAX_CELL: Final = 200  # characters of a column's value
 EMPTY: Final = "-"  # the admin's default for `empty_value_display`
@@ -44,10 +46,10 @@ class FieldDisplay:
                 shown.append((column, as_cell(value, limit)))
             elif is_amount:
                 amount = as_cell(value, limit)
-                shown.append((capfirst(field.verbose_name), amount if amount.startswith("-") else f"+{amount}"))
+                shown.append((_label_of(field), amount if amount.startswith("-") else f"+{amount}"))
             elif not (field.primary_key and change["operation"] == "insert" and _is_automatic(field)):
                 text = self._display(field, value)
-                shown.append((capfirst(field.verbose_name), text if _is_icon(text) else as_cell(text, limit)))
+                shown.append((_label_of(field), text if _is_icon(text) else as_cell(text, limit)))
         return shown
 
     def _display(self, field: Any, stored: Any) -> Any:
@@ -56,7 +58,7 @@ class FieldDisplay:
         try:
             if field.is_relation and stored is not None:
                 return self._related_name(field, stored)
-            return display_for_field(python_value(field, stored), field, EMPTY, avoid_link=True)
+            return _field_text(field, python_value(field, stored))
         except Exception:  # noqa: BLE001  (the field may have had another type, and its code is the project's)
             return stored
 
@@ -67,7 +69,8 @@ class FieldDisplay:
             model, values = models_by_table().get(change["table"]), change.get("values") or {}
             for field in model._meta.local_concrete_fields if model else ():
                 key = values.get(field.column) if field.is_relation else None
-                if isinstance(key, Hashable) and key is not None and not is_hidden(key):
+                is_visible = isinstance(key, Hashable) and key is not None and not is_hidden(key)
+                if is_visible and (field, key) not in self._related_names:
                     keys[field].add(key)
         for field, each in keys.items():
             self._look_up_names(field, each)
@@ -92,6 +95,21 @@ class FieldDisplay:
                         self._related_names[field, key] = name
 
 
+def _label_of(field: Any) -> str:
+    return str(capfirst(english_text(field.verbose_name)))
+
+
+def _field_text(field: Any, value: Any) -> Any:
+    """Return a value as an English admin shows it. Django would format numbers and times as the site does."""
+    if not field.flatchoices and not isinstance(field, models.BooleanField):
+        if isinstance(field, models.DecimalField) and isinstance(value, Decimal):
+            return f"{value:.{field.decimal_places}f}"
+        if isinstance(value, int | float | Decimal | datetime.date | datetime.time):
+            return value_text(value)
+    with in_english():
+        return english_text(display_for_field(value, field, EMPTY, avoid_link=True))
+
+
 def _objects_by_key(model: Any, field: Any, keys: set[Any]) -> dict[Any, models.Model]:
     """Map each of these stored values of a unique field to its object, if that exists."""
     rows, values = model._base_manager, {}
@@ -106,7 +124,8 @@ def _objects_by_key(model: Any, field: Any, keys: set[Any]) -> dict[Any, models.
 
 def _public_name(instance: models.Model) -> str:
     """Return the object's name, or "" if that contains the value of a secret column."""
-    name = str(instance)
+    with in_english():
+        name = str(instance)
     fields = [field for field in instance._meta.concrete_fields if HIDDEN_NAME.search(field.column or "")]
     secrets = [field.value_from_object(instance) for field in fields]
     return "" if any(str(secret) in name for secret in secrets if secret) else name
@@ -118,6 +137,12 @@ def _is_automatic(field: Any) -> bool:
 
 def _is_icon(text: Any) -> bool:
     return isinstance(text, SafeString) and text.startswith("<img ")
+
+
+def without_icon(text: str) -> str:
+    """Return a text as it is, and the word that an icon for a boolean stands for."""
+    alternative = re.search(r'alt="(\w+)"', text) if _is_icon(text) else None
+    return alternative[1] if alternative else text
 
 
 def as_cell(value: Any, limit: int = MAX_CELL) -> str:
@@ -144,6 +169,6 @@ def readable(value: Any) -> Any:
     if not isinstance(value, datetime.date | datetime.time | datetime.timedelta | Decimal | uuid.UUID):
         return value
     try:
-        return _Unquoted(str(display_for_value(value, EMPTY)))
-    except ArithmeticError, TypeError, ValueError:  # datetime.max has no local time, and NaN has no digits
+        return _Unquoted(value_text(value))
+    except ArithmeticError, ValueError:  # datetime.max has no local time
         return _Unquoted(str(value))

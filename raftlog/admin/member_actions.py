@@ -4,6 +4,7 @@ The report may be outdated by the time of the click, so members.py and the leade
 """
 
 from raftlog.operations.membership.majority import has_majority, members_up, voters_of
+from raftlog.operations.status.cells import has_diverged
 from raftlog.operations.status.report import ClusterReport, MemberReport
 
 
@@ -38,7 +39,7 @@ def advised_action(row: MemberReport, report: ClusterReport) -> str:
     possible = possible_actions(row, report)
     if "add" in possible:
         return "add"
-    return "replace" if "replace" in possible and not row.reachable else ""
+    return "replace" if "replace" in possible and not row.reachable and not has_diverged(row, report) else ""
 
 
 def accepts_changes(report: ClusterReport) -> bool:

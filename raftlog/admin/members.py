@@ -9,16 +9,15 @@ from django.contrib import messages
 from django.core.exceptions import PermissionDenied
 from django.db import DatabaseError
 from django.http import HttpRequest, HttpResponseBase, HttpResponseRedirect
-from django.utils.html import format_html
-from django.utils.translation import gettext_lazy as _
-from django.utils.translation import gettext_noop
 
 from raftlog.admin.cluster import colours
+from raftlog.admin.english_form import EnglishForm
 from raftlog.admin.member_actions import accepts_changes, advised_action, is_changing, possible_actions
 from raftlog.admin.member_history import history_context
+from raftlog.admin.member_outcomes import ChangeState, wait_for_outcome
 from raftlog.admin.member_repeats import has_taken_effect
 from raftlog.admin.member_tolerance import tolerance_of
-from raftlog.admin.pages import may, refuse_unless, render, report_of_cluster
+from raftlog.admin.pages import may, refuse_unless, render, report_of_cluster, tell
 from raftlog.conf import addresses, current_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.proposals import ConfigurationChangeRefused
@@ -36,16 +35,21 @@ logger = logging.getLogger("raftlog.admin")
 LEADER_TIMEOUT: Final = 3.0  # seconds to find the leader
 NODE_ID_LENGTH: Final = 64
 
-# Action -> its title. The page shows it translated; the admin history stores the title in English, as Django
-# does.
+# Action -> its title.
 ACTIONS: Final = {
-    "promote": gettext_noop("Make %(node)s a voter"),
-    "demote": gettext_noop("Make %(node)s a learner"),
-    "remove": gettext_noop("Remove %(node)s"),
-    "replace": gettext_noop("Replace %(node)s with %(by)s"),
-    "transfer": gettext_noop("Transfer leadership to %(node)s"),
-    "add": gettext_noop("Add %(node)s"),
-    "abandon": gettext_noop("Abandon the change in progress"),
+    "promote": "Make %(node)s a voter",
+    "demote": "Make %(node)s a learner",
+    "remove": "Remove %(node)s",
+    "replace": "Replace %(node)s with %(by)s",
+    "transfer": "Transfer leadership to %(node)s",
+    "add": "Add %(node)s",
+    "abandon": "Abandon the change in progress",
+}
+LEVELS: Final = {
+    ChangeState.DONE: messages.SUCCESS,
+    ChangeState.FAILED: messages.ERROR,
+    ChangeState.IN_PROGRESS: messages.WARNING,
+    ChangeState.UNCONFIRMED: messages.WARNING,
 }
 
 
@@ -54,28 +58,26 @@ class AddressField(forms.CharField):
         try:
             return addresses.clean_address(super().clean(value))
         except ValueError as error:
-            raise forms.ValidationError(_("This is not an address: %(error)s."), params={"error": error}) from error
+            raise forms.ValidationError("This is not an address: %(error)s.", params={"error": error}) from error
 
 
-class NodeForm(forms.Form):
+class NodeForm(EnglishForm):
     """The form for adding a node."""
 
-    node_id = forms.CharField(max_length=NODE_ID_LENGTH, label=_("Node ID"), help_text=_("The new node's NODE_ID."))
-    address = AddressField(
-        max_length=200, label=_("Address"), help_text=_("Its ADDRESS: ws://host:port or wss://host:port.")
-    )
+    node_id = forms.CharField(max_length=NODE_ID_LENGTH, label="Node ID", help_text="The new node's NODE_ID.")
+    address = AddressField(max_length=200, label="Address", help_text="Its ADDRESS: ws://host:port or wss://host:port.")
     learner = forms.BooleanField(
-        required=False, label=_("Learner"), help_text=_("A learner receives all changes but never votes.")
+        required=False, label="Learner", help_text="A learner receives all changes but never votes."
     )
 
 
-class ReplaceForm(forms.Form):
+class ReplaceForm(EnglishForm):
     node_id = forms.CharField(widget=forms.HiddenInput)
-    by = forms.CharField(max_length=NODE_ID_LENGTH, label=_("ID of the new node"))
+    by = forms.CharField(max_length=NODE_ID_LENGTH, label="ID of the new node")
     address = AddressField(
         max_length=200,
-        label=_("Address of the new node"),
-        help_text=_("Its ADDRESS: ws://host:port or wss://host:port."),
+        label="Address of the new node",
+        help_text="Its ADDRESS: ws://host:port or wss://host:port.",
     )
 
 
@@ -88,7 +90,7 @@ def names_in(data: dict[str, Any]) -> dict[str, str]:
 
 
 def title_of(action: str, data: dict[str, Any]) -> str:
-    return _(ACTIONS[action]) % names_in(data)
+    return ACTIONS[action] % names_in(data)
 
 
 class MembershipChange:
@@ -115,14 +117,14 @@ class MembershipChange:
         member = self.cluster.member(self.node_id)
         if self.action == "transfer":
             if not member.voter:
-                raise ConfigurationChangeRefused(_("%(node)s cannot lead. Make it a voter first.") % self._names)
+                raise ConfigurationChangeRefused(f"{self.node_id} cannot lead. Make it a voter first.")
             return None
         if self.action == "remove":
             return self.before.without(self.node_id)
         if self.action == "replace":
             by = str(data["by"])
             if by == self.node_id:
-                message = _("To reuse a node ID, which takes two steps, run: manage.py raft replace %(by)s ADDRESS")
+                message = "To reuse a node ID, which takes two steps, run: manage.py raft replace %(by)s ADDRESS"
                 raise ConfigurationChangeRefused(message % self._names)
             server = self._new_server(by, str(data["address"]), self.before.priority_of(self.node_id))
             return self.before.without(self.node_id).with_server(by, server, voter=member.voter)
@@ -130,7 +132,7 @@ class MembershipChange:
 
     def _new_server(self, node_id: str, address: str, priority: int) -> Server:
         if node_id in self.before.servers:
-            message = _(
+            message = (
                 "%(node)s is already a member. Choose another node ID or, if it is returning with an empty disk, run: "
                 "manage.py raft replace %(node)s ADDRESS"
             )
@@ -190,8 +192,7 @@ def act(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
     action = request.POST.get("action", "")
     refuse_unless(request, "transfer_leadership" if action == "transfer" else "change_members")
     if action not in ACTIONS:
-        message = _("%(action)r is not one of the actions %(actions)s. Reload the page.")
-        messages.error(request, message % {"action": action, "actions": ", ".join(ACTIONS)})
+        tell(request, messages.ERROR, f"{action!r} is not one of the actions {', '.join(ACTIONS)}. Reload the page.")
         return HttpResponseRedirect(request.path)
     typed = {name: value.strip() for name, value in request.POST.dict().items() if isinstance(value, str)}
     data: dict[str, Any] = {"node_id": typed.get("node_id", "")}
@@ -204,17 +205,21 @@ def act(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
         data = form.cleaned_data
 
     is_confirmed, title = typed.get("confirmed") == "yes", title_of(action, data)
+    row = None
     try:
         change = MembershipChange(action, data, request.user.get_username())
         if not is_confirmed:
             return render(
                 request, "confirm", context | {"change": change, "data": {**data, "action": action}, "live_path": ""}
             )
-        begin_and_record(request, change)
+        row = begin_and_record(request, change)
     except RaftlogError as error:
         if not (is_confirmed and has_taken_effect(action, data)):
             return show_refusal(request, context, form, title, error)
-    messages.success(request, _("%(change)s: accepted by the leader.") % {"change": title})
+    outcome = wait_for_outcome(action, data)
+    if row is not None:
+        complete(row, f"{change.summary} ({outcome})")
+    tell(request, LEVELS[outcome.state], f"{title}: {outcome}.")
     return HttpResponseRedirect(request.path)  # works with any AdminSite
 
 
@@ -230,13 +235,12 @@ def show_refusal(
     if form is not None:
         form.add_error(None, with_code(error))
         return show_form(request, context, form)
-    # The title comes first, because the admin capitalizes a message, and the error may begin with a node's ID.
-    messages.error(request, format_html("{}: {}", title, with_code(error)))
+    tell(request, messages.ERROR, f"{title}: {error}")
     return HttpResponseRedirect(request.path)
 
 
-def begin_and_record(request: HttpRequest, change: MembershipChange) -> None:
-    """Record the change in the admin history, carry it out, and then add the outcome to the record.
+def begin_and_record(request: HttpRequest, change: MembershipChange) -> Any:
+    """Record the change in the admin history, start it, and return the record, which then says whether it has started.
 
     If this process dies in between, the record still says "requested", and so shows who wanted the change, and the log
     shows whether the change was made. Nothing is changed without a record. Raises RaftlogError.
@@ -244,7 +248,7 @@ def begin_and_record(request: HttpRequest, change: MembershipChange) -> None:
     try:
         row = record(request, change, f"{change.summary} (requested)")
     except (DatabaseError, RaftlogError) as error:
-        message = _(
+        message = (
             "Nothing was done: the admin history cannot be written (%(error)s). "
             "Commands such as `manage.py raft remove` work without it."
         )
@@ -256,6 +260,7 @@ def begin_and_record(request: HttpRequest, change: MembershipChange) -> None:
         complete(row, f"{change.summary} ({outcome}: {error})")
         raise
     complete(row, f"{change.summary} (started)")
+    return row
 
 
 def record(request: HttpRequest, change: MembershipChange, message: str) -> Any:
@@ -277,7 +282,7 @@ def record(request: HttpRequest, change: MembershipChange, message: str) -> Any:
 
 
 def complete(row: Any, message: str) -> None:
-    """Add the outcome to the row. If that fails, the row still says "requested" and a warning is logged."""
+    """Add the outcome to the row. If that fails, the row stays as it was and a warning is logged."""
     row.change_message = message
     try:
         row.save(update_fields=["change_message"])

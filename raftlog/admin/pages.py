@@ -3,17 +3,19 @@
 from typing import Any, Final
 
 from django.conf import settings as django_settings
+from django.contrib import messages
 from django.core.exceptions import PermissionDenied
 from django.http import HttpRequest
 from django.template.response import TemplateResponse
-from django.utils.translation import gettext as _
 
 from raftlog.admin.tenants import is_for_tenant
 from raftlog.conf import Settings, current_settings
 from raftlog.operations.ask import fetch_status
 from raftlog.operations.status.collect import collect
 from raftlog.operations.status.report import ClusterReport
+from raftlog.templatetags.raftlog_cluster import with_code
 from raftlog.utils import hints
+from raftlog.utils.english import marked_as_english
 
 TIMEOUT: Final = 1.0  # seconds for each node's answer
 # The permissions on which the content of a live page depends.
@@ -43,8 +45,12 @@ def refuse_unless(request: HttpRequest, permission: str) -> None:
 
 
 def node_not_responding(error: Exception) -> str:
-    message = _("This host's node is not responding (%(error)s). Is `manage.py raft run` running?")
-    return hints.for_playground(message % {"error": error})
+    return hints.for_playground(f"This host's node is not responding ({error}). Is `manage.py raft run` running?")
+
+
+def tell(request: HttpRequest, level: int, text: str) -> None:
+    """Add a message to the next page. What it has in backticks is shown as code."""
+    messages.add_message(request, level, marked_as_english(with_code(text)))
 
 
 def path_of(scope: dict[str, Any]) -> str:

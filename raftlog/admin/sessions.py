@@ -12,6 +12,7 @@ from raftlog.admin.permissions import may_view
 from raftlog.apply.metadata.sessions import SESSION_TTL, read_sessions
 from raftlog.apply.metadata.tables import AppliedIndex, has_tables
 from raftlog.conf import current_settings
+from raftlog.utils.english import english_text
 
 SHOWN: Final = 100
 
@@ -55,5 +56,5 @@ def app_tables(request: HttpRequest, alias: str) -> list[tuple[str, list[str], l
             list(zip(fields, row, strict=True))
             for row in model._default_manager.using(alias).order_by("pk").values_list(*fields)[:SHOWN]
         ]
-        tables.append((str(model._meta.verbose_name_plural), fields, rows))
+        tables.append((english_text(model._meta.verbose_name_plural), fields, rows))
     return tables

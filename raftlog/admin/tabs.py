@@ -3,27 +3,25 @@
 from importlib import import_module
 from typing import Any, Final, NamedTuple
 
-from django.utils.translation import gettext_lazy as _
-
 
 class Page(NamedTuple):
     """A page and its tab."""
 
     name: str  # also the name of its module
-    title: Any  # a lazily translated string
+    title: str
     permission: str = ""  # required in addition to view_cluster, if not empty
     live: bool = False  # whether the open page updates itself (live.py)
 
 
 PAGES: Final = [
-    Page("cluster", _("Cluster"), live=True),
-    Page("members", _("Members"), live=True),
-    Page("activity", _("Activity"), permission="view_log"),
-    Page("log", _("Log"), permission="view_log"),
-    Page("commands", _("Commands"), permission="view_log"),
-    Page("elections", _("Elections"), live=True),
-    Page("sessions", _("Sessions and locks")),
-    Page("consistency", _("Consistency")),
+    Page("cluster", "Cluster", live=True),
+    Page("members", "Members", live=True),
+    Page("activity", "Activity", permission="view_log"),
+    Page("log", "Log", permission="view_log"),
+    Page("commands", "Commands", permission="view_log"),
+    Page("elections", "Elections", live=True),
+    Page("sessions", "Sessions and locks"),
+    Page("consistency", "Consistency"),
 ]
 
 

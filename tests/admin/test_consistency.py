@@ -1,5 +1,7 @@
 """The verdict of the Consistency page is dated, and is withdrawn once the cluster is known to have changed."""
 
+import time
+
 import pytest
 
 from raftlog.operations.status.conditions import describe_condition
@@ -62,6 +64,30 @@ def test_a_verdict_does_not_depend_on_a_member_that_it_leaves_out(page):
     comparison.found.update(identical=["a", "b"], incomplete=["c"], exit_code=2)
     comparison.found["nodes"]["c"]["result"] = "did not answer"
     assert "a, b are identical" in page(comparison, members(down="c"))
+
+
+def after_restart_of_b(report):
+    report.members[1].uptime = 5.0
+    return report
+
+
+def test_a_difference_is_outdated_once_its_node_has_restarted_and_reports_none(page):
+    text = page(comparison_of(ON_B), after_restart_of_b(members()))
+    assert "This result is outdated" in text
+    assert "differs" not in text
+    assert "raft repair" not in text
+
+
+def test_a_difference_remains_while_its_node_has_not_restarted(page):
+    report = members()
+    report.members[1].uptime = time.time()
+    assert "The data on b differs" in page(comparison_of(ON_B), report)
+
+
+def test_a_restart_without_a_repair_leaves_the_difference_and_its_steps_once(page):
+    text = page(comparison_of(ON_B), after_restart_of_b(with_condition("diverged", "b")))
+    assert "The data on b differs" in text
+    assert text.count("raft repair") == 1
 
 
 def test_a_removed_member_is_not_named(page):

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftlog.exceptions.proposals import ConfigurationChangeRefused
+from raftlog.exceptions.proposals import ConfigurationChangeRefused, NodeUnavailable
 from raftlog.operations.status.report import ClusterReport, MemberReport, MemberStatus
 from raftlog.raft.consensus.configuration import Configuration, Server
 from tests.admin.log_pages import text_of
@@ -21,6 +21,7 @@ class Leader:
         servers = {name: Server(f"ws://{name}:1") for name in "abcd"}
         self.configuration = Configuration("c" * 32, servers, tuple(servers))
         self.status = SimpleNamespace(node_id="b", former_members={}, to_configuration=lambda: self.configuration)
+        self.status.configuration_committed = True
 
     def member(self, node_id):
         if node_id not in self.configuration.servers:
@@ -36,23 +37,32 @@ class Leader:
         if target == self.configuration:
             raise ConfigurationChangeRefused("Nothing to change.")
 
+    def hand_over(self, to):
+        if to != "a":  # which is down
+            self.status.node_id = to
+
     def change_to(self, target):
         self.status.former_members = dict.fromkeys(self.configuration.servers.keys() - target.servers.keys())
         self.configuration = target
 
 
 @pytest.fixture
-def post(site, client, settings, monkeypatch):
+def leader():
+    return Leader()
+
+
+@pytest.fixture
+def post(leader, site, client, settings, monkeypatch):
     """Return a function that sends a form while node a is down."""
-    from raftlog.admin import member_repeats, members
+    from raftlog.admin import member_outcomes, member_repeats, members
 
     options = {"context_processors": ["django.contrib.messages.context_processors.messages"]}
     settings.TEMPLATES = [settings.TEMPLATES[0] | {"OPTIONS": options}]
-    leader = Leader()
     rows = [MemberReport(node_id=name, kind="voter", up=name != "a") for name in "abcd"]
-    for module in (members, member_repeats):
+    for module in (members, member_outcomes, member_repeats):
         monkeypatch.setattr(module, "Cluster", lambda settings, **options: leader)
     monkeypatch.setattr(member_repeats, "TIMEOUT", 0.0)
+    monkeypatch.setattr(member_outcomes, "TIMEOUT", 0.0)
     monkeypatch.setattr(members, "report_of_cluster", lambda: ClusterReport(members=rows))
     monkeypatch.setattr(members, "record", lambda *_: SimpleNamespace(save=lambda update_fields: None))
     monkeypatch.setattr("raftlog.admin.site.catch_up_if_possible", lambda: None)
@@ -83,12 +93,38 @@ def test_a_confirmation_counts_only_voters_that_are_up(post, data, after):
 )
 def test_a_confirmation_that_is_sent_twice_reports_the_success(post, data):
     for _ in range(2):
-        assert ": accepted by the leader." in post(**data, confirmed="yes")
+        assert ": done." in post(**data, confirmed="yes")
+
+
+@pytest.mark.parametrize(
+    ("to", "level", "outcome"), [("c", "success", "done."), ("a", "error", "failed: a did not take over")]
+)
+def test_a_transfer_reports_its_outcome(post, to, level, outcome):
+    markup = post(action="transfer", node_id=to, confirmed="yes")
+    assert f'<li class="{level}"><span lang="en" dir="ltr">Transfer leadership to {to}: {outcome}' in markup
+
+
+def test_a_change_that_the_leader_has_accepted_and_dropped_has_failed(post, leader):
+    leader.change_to = lambda target: None
+    assert "Remove d: failed: it was abandoned" in post(action="remove", node_id="d", confirmed="yes")
+
+
+def test_a_change_that_is_not_committed_is_still_in_progress(post, leader):
+    leader.status.configuration_committed = False
+    assert "Remove d: still in progress" in post(action="remove", node_id="d", confirmed="yes")
+
+
+def test_a_change_is_not_confirmed_once_no_leader_answers(post, monkeypatch):
+    def no_leader(settings, **options):
+        raise NodeUnavailable("No leader answers.")
+
+    monkeypatch.setattr("raftlog.admin.member_outcomes.Cluster", no_leader)
+    assert "Remove d: not confirmed: No leader answers." in post(action="remove", node_id="d", confirmed="yes")
 
 
 def test_a_refusal_is_no_success_and_keeps_the_case_of_a_node_id(post):
     assert "Remove x: x is not a member." in post(action="remove", node_id="x", confirmed="yes")
-    assert "accepted by" not in post(action="add", node_id="c", address="ws://e:5", confirmed="yes")
+    assert ": done." not in post(action="add", node_id="c", address="ws://e:5", confirmed="yes")
 
 
 @pytest.mark.parametrize(("action", "field"), [("add", "node_id"), ("replace", "by")])

@@ -279,7 +279,7 @@ def test_djangos_own_user_admin_treats_all_users_alike(log, register, django_ass
     log.site.register(User, UserAdmin)
     users = User.objects.bulk_create(User(pk=key, username=f"name-{key}") for key in (1, 2))
     log.payloads[:] = [entry(Inserts(USER, [[user.pk, "", user.username] for user in users]))]
-    with django_assert_num_queries(2):  # each search asks whether its word is a username, and no row is looked up
+    with django_assert_num_queries(0):  # no row is looked up
         assert revealed(log, "name-1", "name-2", permissions=None) == ["name-1", "name-2"]
 
     @functools.wraps(UserAdmin.get_fieldsets)

@@ -20,6 +20,7 @@ from raftlog.commands.scheduling import periodic, schedule_table
 from raftlog.exceptions.database import DatabaseLocked
 from raftlog.models import Schedule, ScheduledCall
 from raftlog.utils import clock
+from tests.admin.log_pages import text_of
 from tests.apply.warehouse.commands import OutOfStock, add_item, take
 from tests.commands.conftest import declare
 
@@ -40,7 +41,9 @@ def as_staff(with_admin, settings, client, monkeypatch):
     site = admin.AdminSite()
     site.register(ScheduledCall, ScheduledCallAdmin)
     site.register(Schedule, ScheduleAdmin)
+    site.register(User)
     monkeypatch.setattr(admin.ModelAdmin, "log_change", lambda *_: None)  # the admin's own table is missing
+    monkeypatch.setattr("raftlog.admin.call_outcomes.TIMEOUT", 0.0)  # no leader runs the calls
     settings.ROOT_URLCONF = urls = types.ModuleType("urls")
     urls.urlpatterns = [path("admin/", site.urls)]
     settings.STATIC_URL = "/static/"
@@ -70,6 +73,10 @@ def failed():
     failure, _ = failures.describe(take, OutOfStock("a-message"), is_scheduled=True)
     schedule_table.record_failure(connection.alias, call, failure, clock.wall_microseconds())
     return ScheduledCall.objects.get(key="a key").pk
+
+
+def messages_of(response):
+    return [text_of(str(each)) for each in get_messages(response.wsgi_request)]
 
 
 def values_on(client, failed):
@@ -125,11 +132,67 @@ def test_an_action_needs_its_permission_and_a_confirmation(as_staff, failed, act
     assert len(schedule_table.due_calls(connection.alias, clock.wall_microseconds(), 10)) == (action == "run_now")
 
 
+def fail_due_calls():
+    for call in schedule_table.due_calls(connection.alias, clock.wall_microseconds(), 10):
+        failure, _ = failures.describe(take, OutOfStock("a-message"), is_scheduled=True)
+        schedule_table.record_failure(connection.alias, call, failure, clock.wall_microseconds())
+
+
+def leader_does(monkeypatch, work):
+    """Let the leader do this while an action waits for its calls."""
+    monkeypatch.setattr("raftlog.admin.call_outcomes.poll", lambda why_not, timeout: work())
+
+
+@pytest.mark.parametrize(
+    ("work", "message"),
+    [
+        (lambda: ScheduledCall.objects.all().delete(), "1 call succeeded."),
+        (fail_due_calls, "1 call failed with OutOfStock."),
+        (lambda: None, "1 call is now due, but has not finished yet. Reload the list to check."),
+    ],
+)
+def test_running_a_call_reports_its_outcome(as_staff, failed, monkeypatch, work, message):
+    leader_does(monkeypatch, work)
+    form = {"action": "run_now", "_selected_action": failed, "post": "yes"}
+    assert messages_of(as_staff(is_superuser=True).post(LIST, form)) == [message]
+
+
+def test_running_a_schedule_reports_its_outcome(as_staff, declare, monkeypatch):
+    command = declare(lambda: None, cron="0 3 * * *")
+    periodic.advance("default", clock.wall_microseconds(), registry.schedules())
+    leader_does(monkeypatch, fail_due_calls)
+    form = {"action": "run_now", "_selected_action": command.name, "post": "yes"}
+    response = as_staff(is_superuser=True).post("/admin/raftlog/schedule/", form)
+    assert messages_of(response) == ["1 call failed with OutOfStock."]
+
+
+@pytest.mark.parametrize("action", ["pause", "reset"])
+def test_a_confirmation_says_that_a_running_call_is_discarded(as_staff, declare, action):
+    command = declare(lambda: None, cron="0 3 * * *")
+    periodic.advance("default", clock.wall_microseconds(), registry.schedules())
+    form = {"action": action, "_selected_action": command.name}
+    assert "that run is discarded" in as_staff(is_superuser=True).post("/admin/raftlog/schedule/", form).text
+
+
+@pytest.mark.parametrize("sees_users", [True, False])
+def test_a_call_names_its_user_as_the_log_does(as_staff, sees_users):
+    grace = User.objects.create(username="grace")
+    with raftlog.actor(grace):
+        add_item.schedule(name="tea")
+    client = as_staff("view_scheduledcall", "read_arguments", is_superuser=sees_users)
+    text = text_of(client.get(f"{LIST}{ScheduledCall.objects.get().pk}/change/").text)
+    assert f"Scheduled by: {'grace' if sees_users else f'User {grace.pk}'}" in text
+
+
+def test_a_name_in_the_list_can_break_between_its_words(as_staff, failed):
+    assert "add_<wbr>item" in as_staff("view_scheduledcall").get(LIST).text
+
+
 def test_a_cancellation_that_comes_too_late_says_so(as_staff, failed):
     ScheduledCall.objects.filter(pk=failed).delete()
     form = {"action": "cancel", "_selected_action": failed, "post": "yes"}
     response = as_staff("view_scheduledcall", "delete_scheduledcall").post(LIST, form)
-    assert list(map(str, get_messages(response.wsgi_request))) == [
+    assert messages_of(response) == [
         "0 calls were cancelled.",
         "1 call had already run or been cancelled.",
     ]

@@ -139,7 +139,7 @@ def test_a_node_is_added_and_goes_from_learner_to_voter_on_the_page(browser, all
     assert "4 voters, of which 1 may fail" in tab.text(".rl-confirm")
     tab.shoot(tmp_path, "confirm")
     tab.page.click("input[value='Yes, I’m sure']")
-    tab.wait_for_text(".messagelist", "Add d: accepted")
+    tab.wait_for_text(".messagelist", "Add d: done")
     tab.wait_for_text("tr[data-node=d]", "voter")
     tab.wait_for_text("#rl-health", "4 of 4 up")
     tab.page.set_viewport_size({"width": 1366, "height": 600})
@@ -148,10 +148,10 @@ def test_a_node_is_added_and_goes_from_learner_to_voter_on_the_page(browser, all
         "from django.contrib.admin.models import LogEntry; e = LogEntry.objects.latest('pk');"
         "print(e.user.username, e.content_type.model, e.object_repr, e.change_message)",
     )
-    assert "admin cluster member d Add d: voters a, b, c, d (started)" in history
+    assert "admin cluster member d Add d: voters a, b, c, d (done)" in history
     tab.page.click("button[aria-label='Remove d']")
     tab.page.dblclick("input[value='Yes, I’m sure']", delay=20)
-    tab.wait_for_text(".messagelist .success", "Remove d: accepted")
+    tab.wait_for_text(".messagelist .success", "Remove d: done")
     tab.wait_for_text("#rl-health", "3 of 3 up")
     assert node.wait(30) == 3  # `raft run` ends with exit code 3 once its node is removed
     del all_up.nodes["d"]
@@ -186,7 +186,7 @@ def test_leadership_is_handed_over(browser, all_up):
     to = button.get_attribute("aria-label").split()[-1]
     button.click()
     tab.page.click("input[value='Yes, I’m sure']")
-    tab.wait_for_text(".messagelist", "accepted")
+    tab.wait_for_text(".messagelist", f"Transfer leadership to {to}: done.")
     all_up.wait_for(lambda found: found[to] and found[to]["role"] == "leader", 30, f"{to} leads")
     tab.open("elections")
     tab.wait_for_text("#rl-terms", "transferred leadership")

@@ -34,7 +34,7 @@ from raftlog.operations.divergence.requests import (
     GetRunningHashes,
     RunningHashes,
 )
-from raftlog.operations.divergence.result import Divergence
+from raftlog.operations.divergence.result import CONSEQUENCE, DIVERGED, Divergence
 from raftlog.operations.divergence.table_reader import TableReader
 from raftlog.operations.status.report import HeldEntry
 from raftlog.operations.status.sections import FingerprintStatus
@@ -458,13 +458,13 @@ class Comparison(Component):
             if self.divergence is not None or history is not self._watch.history:
                 return
             if stop_serving:
-                text = "this node's database has diverged from the majority's; searching for the differences"
+                text = f"{DIVERGED} from the majority's; searching for the differences"
                 self._service.stop_serving(Problem(ProblemCode.DIVERGED, text))
             divergence = self._diagnose(name)
-            text = f"this node's database has diverged {divergence}"
+            text = f"{DIVERGED} {divergence}"
             if stop_serving:
                 advice = REPAIR_ADVICE.format(node_id=self._node_id)
-                text = f"{text}. It refuses linearizable reads and proposals. {advice}"
+                text = f"{text}. {CONSEQUENCE}. {advice}"
                 if not self._watch.diverge(history, text):
                     self._ask_for_restart()
                     return

@@ -396,8 +396,11 @@ def difference_lines(difference: dict[str, Any], reference: str | None) -> list[
     return lines
 
 
-def sentence(found: dict[str, Any], *, differs_otherwise: bool = False) -> str:
-    """Summarize a report. With `differs_otherwise`, the hosts have different definitions."""
+def sentence(found: dict[str, Any], *, differs_otherwise: bool = False, with_steps: bool = True) -> str:
+    """Summarize a report. With `differs_otherwise`, the hosts have different definitions.
+
+    Without `with_steps`, the caller says how to rebuild the databases that differ from the majority's.
+    """
     rows = sum(each["rows"] for each in found["tables"].values())
     if found["reference"] is None:
         return "No node could hash its rows. Fix the problems in the table, then compare again."
@@ -412,10 +415,9 @@ def sentence(found: dict[str, Any], *, differs_otherwise: bool = False) -> str:
             )
         if not found["majority"]:
             return f"The data differs ({nodes}) and no majority agrees. Decide which copy is right before repairing."
+        finding = f"The data on {nodes} differs from the majority's."
         repairs = " and ".join(f"`manage.py raft repair --database` on {node_id}" for node_id in differing)
-        return (
-            f"The data on {nodes} differs from the majority's. To rebuild it, stop the node there, and run {repairs}."
-        )
+        return f"{finding} To rebuild it, stop the node there, and run {repairs}." if with_steps else finding
     verdict = "have the same rows" if differs_otherwise else "are identical"
     text = f"{', '.join(found['identical'])} {verdict} at entry {found['index']}"
     text += f": {len(found['tables'])} tables, {rows:,} rows"

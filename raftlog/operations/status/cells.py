@@ -2,7 +2,7 @@
 
 from typing import Any
 
-lazy from raftlog.operations.status.report import MemberReport
+lazy from raftlog.operations.status.report import ClusterReport, MemberReport
 
 
 def milliseconds(seconds: float | None) -> str | None:
@@ -13,6 +13,22 @@ def milliseconds(seconds: float | None) -> str | None:
 def role_word(role: Any) -> str:
     """Format a role for display."""
     return str(role).replace("_", "-")
+
+
+def has_diverged(row: MemberReport, report: ClusterReport) -> bool:
+    """Return whether a member is out of service until its database is rebuilt, whether or not it is running."""
+    is_named = any(each.name == "diverged" and each.node_id == row.node_id for each in report.conditions)
+    return is_named or any(problem.code == "diverged" for problem in row.problems)
+
+
+def member_state(row: MemberReport, report: ClusterReport) -> str:
+    """Return a member's role or, if the role would suggest that all is well, its state."""
+    if has_diverged(row, report):
+        return "diverged" if row.reachable else "diverged, not responding"
+    if not row.reachable:
+        return "leader" if row.up else "cannot be reached"
+    has_fault = any(each.node_id == row.node_id and not each.is_up for each in report.conditions)
+    return f"{role_word(row.role)}, not up" if has_fault and row.kind != "waiting" else role_word(row.role)
 
 
 def snapshot_of(row: MemberReport) -> dict[str, Any] | None:

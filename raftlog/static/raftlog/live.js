@@ -72,7 +72,7 @@
 
     const formatAge = (seconds) => {
         const [unit, length] = seconds < 120 ? ["second", 1] : seconds < 7200 ? ["minute", 60] : ["hour", 3600];
-        return new Intl.RelativeTimeFormat(document.documentElement.lang || "en").format(-Math.floor(seconds / length), unit);
+        return new Intl.RelativeTimeFormat("en").format(-Math.floor(seconds / length), unit);
     };
 
     const showUnknown = () => {
@@ -139,7 +139,7 @@
 
     const drawScale = (name, svg, top) => {
         const [upper, middle] = document.getElementById("rl-scale-" + name).children;
-        [upper.textContent, middle.textContent] = [top.toLocaleString(), (top / 2).toLocaleString()];
+        [upper.textContent, middle.textContent] = [top.toLocaleString("en"), (top / 2).toLocaleString("en")];
         const grid = document.createElementNS("http://www.w3.org/2000/svg", "path");
         grid.setAttribute("d", "M0 4H300 M0 40H300 M0 76H300");
         grid.setAttribute("class", "rl-grid");
@@ -169,10 +169,10 @@
         if (!samples.length) return;
         const last = samples[samples.length - 1];
         const ms = (value) => value === null || value === undefined ? null : value * 1000;
-        const short = (value) => value === null ? "–" : value.toFixed(value < 10 ? 1 : 0);
+        const short = (value) => value === null ? "–" : value < 10 ? value.toFixed(1) : Math.round(value).toLocaleString("en");
         draw("writes", [samples.map((s) => s.per_second)], short(last.per_second));
         draw("latency", [samples.map((s) => ms(s.p50)), samples.map((s) => ms(s.p99))], short(ms(last.p50)) + " / " + short(ms(last.p99)));
-        draw("lag", [samples.map((s) => s.lag ?? null)], last.lag === undefined ? "–" : String(last.lag));
+        draw("lag", [samples.map((s) => s.lag ?? null)], last.lag === undefined ? "–" : last.lag.toLocaleString("en"));
     };
 
     const lag = () => Math.max(0, ...[...fragment.querySelectorAll("[data-behind]")].map((cell) => parseInt(cell.textContent.replace(/[^0-9]/g, "") || "0", 10)));

@@ -75,4 +75,4 @@ def test_leadership_is_transferred_and_that_is_recorded(browser):
     confirmation = browser.post(url, {"action": "transfer", "node_id": target})
     assert browser.post(url, hidden_fields(confirmation)).status_code == 302
     wait_until(lambda: report_of_cluster().leader_id == target, timeout=30)
-    assert LogEntry.objects.get(object_id=target).change_message.endswith("(started)")
+    assert LogEntry.objects.get(object_id=target).change_message.endswith("(done)")

@@ -1,0 +1,110 @@
+"""The search of the "Log" page. It finds whatever the Log shows of an entry, and the stored values behind that.
+
+It sees only what the viewer may see (log_reader.py). A number matches only as a whole, because a search for order 12
+would otherwise find every entry that was written at noon.
+"""
+
+import datetime
+import re
+import uuid
+from collections.abc import Iterator
+from decimal import Decimal
+from typing import Any, Final
+
+from django.template.defaultfilters import date
+from django.utils import timezone
+from django.utils.text import smart_split, unescape_string_literal
+
+from raftlog.admin.log_sentences import (
+    MAX_CHANGES,
+    VERBS,
+    listed_values,
+    user_names,
+    users_of,
+    without_bookkeeping,
+    worded,
+)
+from raftlog.admin.log_values import FieldDisplay, readable, without_icon
+from raftlog.admin.row_access import RowAccess
+
+_STORED_PARTS: Final = ("command", "actor", "arguments", "idempotency_key", "result", "exception", "message", "tables")
+
+
+class LogSearch:
+    """The words that one request is looking for."""
+
+    def __init__(self, query: str, access: RowAccess) -> None:
+        self.words = {word.lower(): _pattern(word.lower()) for word in _terms(query)}
+        self._access = access
+        self._display = FieldDisplay(access)
+        self._user_names: dict[str, str] = {}
+
+    def matches(self, item: dict[str, Any]) -> bool:
+        missing = [word for word in self.words if not any(_has_word(value, word) for value in _stored_values(item))]
+        if not missing:
+            return True
+        shown = "\n".join(self._shown_texts(item)).lower()
+        return all(self.words[word].search(shown) for word in missing)
+
+    def _shown_texts(self, item: dict[str, Any]) -> Iterator[str]:
+        """Yield the texts of the item's row in the list, and the values that only its own page has."""
+        if unknown := set(users_of([item])) - self._user_names.keys():
+            self._user_names |= user_names(self._access, unknown)
+        entry = worded(item, self._user_names)
+        yield from (entry[part] for part in ("call_text", "ending", "sentence", "user_name", "outcome_name", "reason"))
+        yield worded(without_bookkeeping(item), self._user_names)["sentence"]
+        yield f"{item['index']} {item['index']:,}"
+        yield "scheduled" if entry["scheduled"] else ""
+        yield _time_text(entry["time"])
+        yield item.get("traceback") or ""
+        yield from (repr(readable(item[part])) for part in ("arguments", "result") if item.get(part) is not None)
+
+        changes = [each for each in item.get("changes", ()) if each["operation"] in VERBS][:MAX_CHANGES]
+        self._display.look_up(changes)
+        yield from (row["name"] for row in listed_values(item, self._display))
+        for change in changes:
+            yield from (f"{name}: {without_icon(text)}" for name, text in self._display.new_values(change))
+
+
+def _time_text(time: datetime.datetime | None) -> str:
+    """Return the time as the list shows it, and without its offset and its seconds."""
+    if time is None:
+        return "not recorded"
+    local = timezone.template_localtime(time)  # type: ignore[attr-defined]
+    return " ".join(date(local, f"Y-m-d {clock}") for clock in ("H:i:sO", "H:i:s", "H:i"))
+
+
+def _terms(query: str) -> Iterator[str]:
+    """Split a search as the admin does, where quotes keep a phrase together. "…" marks a text that was cut off."""
+    for term in smart_split(query):
+        is_quoted = len(term) > 1 and term[0] in "\"'" and term[-1] == term[0]
+        if term := (unescape_string_literal(term) if is_quoted else term).removesuffix("…"):
+            yield term
+
+
+def _pattern(word: str) -> re.Pattern[str]:
+    """Return a pattern for the word, which neither begins nor ends inside a number, a date or a time."""
+    start = r"(?<!\d)(?<!\d[.,:+-])" if word[0].isdigit() else ""
+    end = r"(?![.,:+-]?\d)" if word[-1].isdigit() else ""
+    return re.compile(start + re.escape(word) + end)
+
+
+def _stored_values(item: dict[str, Any]) -> Iterator[Any]:
+    for name in _STORED_PARTS:
+        yield from _leaves(item.get(name))
+    for change in item.get("changes", ()):
+        yield from _leaves([change.get("key"), change.get("values"), change.get("sql")])
+
+
+def _leaves(value: Any) -> Iterator[Any]:
+    if isinstance(value, dict | list | tuple | set | frozenset):
+        for each in value.values() if isinstance(value, dict) else value:
+            yield from _leaves(each)
+    else:
+        yield value
+
+
+def _has_word(value: Any, word: str) -> bool:
+    if type(value) in (str, Decimal, datetime.date):
+        return word in str(value).lower()
+    return type(value) in (int, float, uuid.UUID) and word == str(value)
