@@ -11,7 +11,8 @@ class EnglishForm(forms.Form):
     """A form whose errors and colons are English. Django words both before the template is rendered."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
-        super().__init__(*args, label_suffix=":", **kwargs)
+        super().__init__(*args, **kwargs)
+        self.label_suffix = ":"
 
     def full_clean(self) -> None:
         with in_english():

@@ -11,14 +11,14 @@ from collections.abc import Iterator
 from decimal import Decimal
 from typing import Any, Final
 
-from django.template.defaultfilters import date
 from django.utils import timezone
 from django.utils.text import smart_split, unescape_string_literal
 
 from raftlog.admin.log_sentences import (
     MAX_CHANGES,
     VERBS,
-    listed_values,
+    changes_sentence,
+    object_name,
     user_names,
     users_of,
     without_bookkeeping,
@@ -52,7 +52,7 @@ class LogSearch:
             self._user_names |= user_names(self._access, unknown)
         entry = worded(item, self._user_names)
         yield from (entry[part] for part in ("call_text", "ending", "sentence", "user_name", "outcome_name", "reason"))
-        yield worded(without_bookkeeping(item), self._user_names)["sentence"]
+        yield changes_sentence(without_bookkeeping(item).get("changes", ()))
         yield f"{item['index']} {item['index']:,}"
         yield "scheduled" if entry["scheduled"] else ""
         yield _time_text(entry["time"])
@@ -61,8 +61,8 @@ class LogSearch:
 
         changes = [each for each in item.get("changes", ()) if each["operation"] in VERBS][:MAX_CHANGES]
         self._display.look_up(changes)
-        yield from (row["name"] for row in listed_values(item, self._display))
         for change in changes:
+            yield object_name(change)
             yield from (f"{name}: {without_icon(text)}" for name, text in self._display.new_values(change))
 
 
@@ -71,7 +71,7 @@ def _time_text(time: datetime.datetime | None) -> str:
     if time is None:
         return "not recorded"
     local = timezone.template_localtime(time)  # type: ignore[attr-defined]
-    return " ".join(date(local, f"Y-m-d {clock}") for clock in ("H:i:sO", "H:i:s", "H:i"))
+    return f"{local:%Y-%m-%d %H:%M:%S%z %Y-%m-%d %H:%M:%S %Y-%m-%d %H:%M}"
 
 
 def _terms(query: str) -> Iterator[str]:

@@ -1,6 +1,7 @@
 """Words a described entry (operations/inspection/entries.py) in terms of the project's models and users."""
 
 from collections.abc import Iterable
+from functools import cache
 from itertools import islice
 from typing import Any, Final
 
@@ -107,9 +108,14 @@ def rows_with_values(item: dict[str, Any]) -> list[dict[str, Any]]:
     return list(islice((each for each in item.get("changes", ()) if each["operation"] in VERBS), MAX_LISTED_KEYS))
 
 
+@cache  # a search asks for each entry
+def _names_of(model: type[Model]) -> tuple[str, str]:
+    return english_text(model._meta.verbose_name), english_text(model._meta.verbose_name_plural)
+
+
 def _objects(table: str, changes: list[dict[str, Any]]) -> str:
     if (model := models_by_table().get(table)) is not None:
-        one, many = english_text(model._meta.verbose_name), english_text(model._meta.verbose_name_plural)
+        one, many = _names_of(model)
     else:
         one, many = f"row of {table}", f"rows of {table}"
     if any(change["operation"] == "commit" for change in changes):  # the transaction's rows are in fragments
@@ -121,13 +127,18 @@ def _objects(table: str, changes: list[dict[str, Any]]) -> str:
     return f"{one if len(keys) == 1 else many} {_enumerated(keys)}"
 
 
+def object_name(change: dict[str, Any]) -> str:
+    """For example "Account 3"."""
+    return str(capfirst(_objects(change["table"], [change])))
+
+
 def listed_values(item: dict[str, Any], display: FieldDisplay) -> list[dict[str, Any]]:
     """Return the new values of the first rows. Each row has its object's name, unless it is the only one."""
     changes = rows_with_values(item)
     rows = []
     for change in changes:
         if values := display.new_values(change, MAX_LISTED_VALUE):
-            name = capfirst(_objects(change["table"], [change])) if len(changes) > 1 else ""
+            name = object_name(change) if len(changes) > 1 else ""
             rows.append({"name": name, "values": values[:MAX_LISTED_FIELDS], "more": len(values[MAX_LISTED_FIELDS:])})
     return rows
 

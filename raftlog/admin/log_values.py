@@ -7,6 +7,7 @@ from collections import defaultdict
 from collections.abc import Hashable, Iterable
 from contextlib import suppress
 from decimal import Decimal
+from functools import cache
 from typing import Any, Final
 
 from django.contrib.admin.utils import display_for_field
@@ -95,6 +96,7 @@ class FieldDisplay:
                         self._related_names[field, key] = name
 
 
+@cache  # a search asks for each entry
 def _label_of(field: Any) -> str:
     return str(capfirst(english_text(field.verbose_name)))
 

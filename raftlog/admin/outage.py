@@ -65,14 +65,14 @@ def _cause(request: HttpRequest, site: AdminSite) -> dict[str, Any]:
     if may(request, "view_cluster"):
         with suppress(NoReverseMatch):  # the site may lack raftlog's pages
             cluster_url = reverse("admin:raftlog_cluster_changelist", current_app=site.name)
-    own_rows = [row for row in report.members if row.reachable and row.node_id == report.here]
+    own_rows = [row for row in report.members if row.node_id == report.here]
     faults = [each for each in report.conditions if each.node_id == report.here and not each.is_up]
     return {
         "has_diverged": any(has_diverged(row, report) for row in own_rows),
         "has_fault": bool(faults),
         "faults": faults if may(request, "view_cluster") else [],  # they may name a table or quote an error
         "is_reading": request.method in ("GET", "HEAD"),
-        "has_node": bool(own_rows),
+        "has_node": any(row.reachable for row in own_rows),
         "lacks_majority": 2 * report.voters_answering <= report.voters and not report.witness_id,
         "cluster_url": cluster_url,
         "command": hints.for_playground("manage.py raft dashboard-url"),

@@ -113,3 +113,18 @@ def test_an_objects_changes_include_its_creation_by_the_insert_fast_path(pages):
     assert pages.indices("model=bank.account&object=42", ["bank.view_note"]) == []
     assert "Added accounts 43 and 44." in pages.rows()[0]
     assert "/admin/bank/account/41/change/" in pages.markup("1/")
+
+
+@pytest.mark.parametrize(
+    "result",
+    [
+        failure("RuntimeError", "401 for https://api.example.com/me?token=MARKER"),
+        failure("RuntimeError", "cannot reach smtp://user:MARKER@host"),
+        "https://example.com/reset/?token=MARKER",
+    ],
+)
+@pytest.mark.parametrize("permissions", [None, ["raftlog.read_arguments"]])
+def test_the_credentials_in_a_url_are_neither_shown_nor_found(pages, result, permissions):
+    pages.payloads.append(call("shop.sync", {}, result=result))
+    assert "MARKER" not in pages.markup("", permissions) + pages.markup("1/", permissions)
+    assert pages.indices("q=MARKER", permissions) == []

@@ -184,6 +184,13 @@ def test_a_call_names_its_user_as_the_log_does(as_staff, sees_users):
     assert f"Scheduled by: {'grace' if sees_users else f'User {grace.pk}'}" in text
 
 
+def test_the_failure_of_a_call_with_a_password_has_only_its_class(as_staff, declare):
+    declare(lambda password: None).schedule(password="a-password")
+    fail_due_calls()
+    text = as_staff(is_superuser=True).get(f"{LIST}{ScheduledCall.objects.get().pk}/change/").text
+    assert [each in text for each in ("OutOfStock", "a-message", "a-password")] == [True, False, False]
+
+
 def test_a_name_in_the_list_can_break_between_its_words(as_staff, failed):
     assert "add_<wbr>item" in as_staff("view_scheduledcall").get(LIST).text
 
