@@ -108,7 +108,7 @@ def why_outdated(comparison: RowComparison, report: ClusterReport) -> str:
         return "The nodes report a difference that this comparison did not find."
     if overtaken := overtaken_nodes(comparison, report):
         nodes = ", ".join(sorted(overtaken))
-        return f"This result is outdated, because a restart may have repaired the difference on {nodes}. Compare again."
+        return f"This result is outdated: {nodes} restarted since, and no divergence is reported there. Compare again."
     if comparison.incarnations != {node_id: row.logged_incarnation for node_id, row in members_of(report).items()}:
         return "The members have changed since this comparison."
     # Only a node itself reports its divergence.

@@ -16,6 +16,7 @@ from raftlog.admin.log_sentences import (
     MAX_CHANGES,
     VERBS,
     admin_url,
+    names_of,
     user_names,
     users_of,
     without_bookkeeping,
@@ -39,7 +40,6 @@ from raftlog.operations.inspection.secrets import database_message
 from raftlog.raft.consensus.entries import proposal_key
 from raftlog.raft.server.ports import APPLIED, FAILED
 from raftlog.utils import hints
-from raftlog.utils.english import english_text
 
 MAX_VALUE: Final = 2_000  # characters of an argument or a result
 
@@ -140,7 +140,7 @@ def changed_row(
     model, key, operation = models_by_table().get(change["table"]), key_of(change), change["operation"]
     row: dict[str, Any] = {
         "action": capfirst(VERBS[operation]),
-        "model": capfirst(english_text(model._meta.verbose_name)) if model else change["table"],
+        "model": capfirst(names_of(model)[0]) if model else change["table"],
         "key": key or ", ".join(f"{name} {as_cell(value)}" for name, value in (change.get("key") or {}).items()),
         "columns": display.new_values(change),
         "is_hidden": change.get("key") is None and change.get("values") is None,

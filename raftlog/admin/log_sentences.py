@@ -109,13 +109,18 @@ def rows_with_values(item: dict[str, Any]) -> list[dict[str, Any]]:
 
 
 @cache  # a search asks for each entry
-def _names_of(model: type[Model]) -> tuple[str, str]:
-    return english_text(model._meta.verbose_name), english_text(model._meta.verbose_name_plural)
+def names_of(model: type[Model]) -> tuple[str, str]:
+    """Return a model's English name, in the singular and in the plural."""
+    meta = model._meta
+    if meta.auto_created:  # Django has translated the name of a many-to-many table when it created the model
+        ends = "-".join(field.name for field in meta.local_concrete_fields if field.is_relation)
+        return f"{ends} relationship", f"{ends} relationships"
+    return english_text(meta.verbose_name), english_text(meta.verbose_name_plural)
 
 
 def _objects(table: str, changes: list[dict[str, Any]]) -> str:
     if (model := models_by_table().get(table)) is not None:
-        one, many = _names_of(model)
+        one, many = names_of(model)
     else:
         one, many = f"row of {table}", f"rows of {table}"
     if any(change["operation"] == "commit" for change in changes):  # the transaction's rows are in fragments

@@ -16,7 +16,7 @@ import raftlog
 from raftlog.apply.metadata.table_names import models_by_table
 from raftlog.apply.transactions.write_set import Inserts, Updates
 from raftlog.models import ScheduledCall
-from tests.admin.log_pages import ACCOUNT, USER, call, entry, text_of
+from tests.admin.log_pages import ACCOUNT, RELATION, USER, call, entry, text_of
 from tests.operations.status import reports
 
 PACKAGE = Path(raftlog.__file__).parent
@@ -97,6 +97,13 @@ def test_nothing_of_the_pages_goes_through_djangos_translations():
     sources = [*PACKAGE.glob("admin/*.py"), *PACKAGE.glob("templates/**/*.html")]
     translated = [each.name for each in sources if re.search(r"gettext|{% (block)?trans", each.read_text())]
     assert translated == ["_breadcrumbs.html"]  # "Home" belongs to the frame
+
+
+def test_a_many_to_many_table_has_an_english_name(pages, monkeypatch):
+    monkeypatch.setattr(models_by_table()["auth_group_permissions"]._meta, "verbose_name", "group-permission-Beziehung")
+    pages.payloads.append(entry(Inserts(RELATION, [[1, 2]])))
+    assert "Added group-permission relationship 1." in pages.rows()[0]
+    assert "Beziehung" not in pages.markup("1/")
 
 
 def test_the_search_finds_every_word_of_a_row(log, settings):

@@ -12,12 +12,12 @@ __all__ = ["browser", "open_tab", "site"]  # the fixtures
 pytestmark = [pytest.mark.long("browser"), pytest.mark.timeout(600)]
 
 MANY_ENTRIES = """
-from demo_site.bank.commands import pay_in
+from demo_site.bank.commands import open_account
 from demo_site.bank.models import Account
 
 for balance in range(1000):
     Account.objects.filter(name="Bob").update(balance=balance + 1)
-pay_in.propose(name="Ada", amount=1234)
+open_account.propose(name="Cy", balance=1234)
 """
 # Words that Django translates, and numbers such as 0,04 and 1.117.
 GERMAN = re.compile(r"\b(Nach|Ändern|Alle|Suchen|Aktion|Ausführen|ausgewählt|Benutzer|und|Ja|Uhr)\b|\d,\d\d?\b")
@@ -55,10 +55,11 @@ def test_the_content_is_english_inside_the_sites_frame(site, open_tab, tmp_path)
     site.leader.shell(MANY_ENTRIES)
     tab = open_tab(site.leader)
     tab.open("log")
-    index = tab.page.locator(".rl-log tbody tr:has-text('amount=1234') th").inner_text()
+    index = tab.page.locator(".rl-log tbody tr:has-text('balance=1234') th").inner_text()
     assert re.fullmatch(r"1,\d{3}", index)
-    tab.page.fill("#rl-search [name=q]", f"{index} amount=1234")
+    tab.page.fill("#rl-search [name=q]", f"{index} balance=1234")
     follow(tab, "#rl-search button")
+    tab.page.wait_for_selector("#rl-stopped", state="detached")  # the search continues by itself
     assert tab.page.locator(".rl-log tbody th").all_inner_texts() == [index]
 
     for name in visit_every_page(tab):
