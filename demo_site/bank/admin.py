@@ -1,5 +1,7 @@
 """The bank in Django's admin. Changes made here are replicated like any other write."""
 
+from typing import Any
+
 from django import forms
 from django.contrib import admin, messages
 from django.contrib.admin.helpers import ActionForm
@@ -14,10 +16,26 @@ from raftlog.admin.mixins import LogLinkMixin
 from raftlog.exceptions import IdempotencyKeyReused
 
 BONUS = 100  # cents
+SHOWN_NOTES = 20
+
+
+class NewestNotesFormSet(forms.BaseInlineFormSet):
+    """Has forms for only the newest notes, because Django refuses a request with more than 1,000 fields."""
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        if self.is_bound:  # more notes may have arrived since the page was shown
+            sent = (self.data.get(f"{self.add_prefix(i)}-id", "") for i in range(SHOWN_NOTES))
+            shown = [int(pk) for pk in sent if pk.isdecimal()]
+        else:
+            shown = list(self.queryset.order_by("-pk").values_list("pk", flat=True)[:SHOWN_NOTES])
+        self.queryset = self.queryset.filter(pk__in=shown)
 
 
 class NoteInline(admin.TabularInline):
     model = Note
+    formset = NewestNotesFormSet
+    verbose_name_plural = f"Notes (the newest {SHOWN_NOTES})"
     extra = 1
 
 
@@ -96,6 +114,7 @@ class TransferAdmin(LogLinkMixin, admin.ModelAdmin):
 
     list_display = ["number", "reference", "source", "target", "amount_in_euros", "made_at"]
     fieldsets = with_cents(list_display, ["amount"])
+    ordering = ["-number"]
     list_select_related = ["source", "target"]
 
     class Media:

@@ -18,7 +18,7 @@ from demo_site.bank.money import euros
 class Account(models.Model):
     name = models.CharField(max_length=50, unique=True)
     balance = models.BigIntegerField(help_text="cents")
-    paid_in = models.BigIntegerField(help_text="cents, when it was opened")
+    paid_in = models.BigIntegerField(help_text="cents: the opening balance and all later deposits")
 
     class Meta:
         ordering = ["name"]
