@@ -3,19 +3,32 @@
 A scene starts by restoring all nodes. It can be left at any time, which also restores them. If anything but the scene
 kills, cuts off or brings back a node, the scene's next sentences could be false or never come. It therefore ends there,
 with the nodes as they are.
+
+Real nodes need not do what a scene waits for, above all on a busy machine. A scene that makes no progress for
+STALL_TIMEOUT gives up, says so, and restores all nodes.
 """
 
 import asyncio
 import contextlib
+import logging
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from typing import Any, NamedTuple
 
 from demo_site.room.room import POLL_INTERVAL, Room
+from demo_site.room.story import terms
 from demo_site.room.visitors import Visitors
 from demo_site.room.words import are
+from raftlog.utils import clock
+
+logger = logging.getLogger(__name__)
 
 READING = 2.5  # seconds to read a sentence before the next action
+STALL_TIMEOUT = 90.0  # seconds
 RECOVERED = "All nodes are up and connected."
+
+
+class SceneFailed(Exception):
+    """The scene cannot show what it is about. The message completes a sentence that ends with "because"."""
 
 
 class Scene(NamedTuple):
@@ -32,6 +45,7 @@ class ScenePlayer:
         self.most = (len(room.seen) - 1) // 2  # how many nodes may fail
         self._task: asyncio.Task[None] | None = None
         self._own_faults = room.faults()  # as the scene has left them
+        self._progress_at = clock.monotonic()
         room.view.show("scenes", [[name, scene.title, scene.point] for name, scene in scenes.items()])
         room.view.show("scene", "")
 
@@ -47,7 +61,19 @@ class ScenePlayer:
         """Watch the nodes until the event loop ends, because one can also be killed from a terminal."""
         while True:
             self.end_if_disturbed()
+            self._give_up_if_stalled()
             await asyncio.sleep(POLL_INTERVAL)
+
+    def _give_up_if_stalled(self) -> None:
+        if self.room.pace == "steps":
+            self.note_progress()  # the scene is waiting for the visitor
+        elif self.room.view["scene"] and clock.monotonic() > self._progress_at + STALL_TIMEOUT:
+            self._give_up(f"the nodes did not reach its next step within {STALL_TIMEOUT:g} seconds")
+
+    def _give_up(self, reason: str) -> None:
+        if scene := self._end():
+            self.say(f"The scene “{scene.title}” gives up, because {reason}. You can play it again.")
+            self.leave()
 
     def end_if_disturbed(self) -> None:
         if self.room.faults() != self._own_faults and (scene := self._end()):
@@ -69,6 +95,7 @@ class ScenePlayer:
         if scene := self._end():
             self.say(f"You leave the scene “{scene.title}”.")
         self.bring_back(*self.room.seen)
+        self.note_progress()
         self._task = asyncio.create_task(work)
 
     def _end(self) -> Scene | None:
@@ -80,18 +107,39 @@ class ScenePlayer:
         return scene
 
     async def _play(self, name: str) -> None:
-        await self.all_up()
-        await self.scenes[name].play(self)
-        self.room.view.show("scene", "")
+        try:
+            if not self._is_ready():
+                self.say(f"{self._starting()} The scene begins once all nodes follow one leader.".lstrip())
+            await self.all_up()
+            await self.scenes[name].play(self)
+        except SceneFailed as error:
+            self._give_up(str(error))
+        except Exception:
+            logger.exception("The scene %r failed", name)
+            self._give_up("of an error, which the terminal shows")
+        else:
+            self.room.view.show("scene", "")
 
     async def _recover(self) -> None:
+        if starting := self._starting():
+            self.say(starting)
         await self.all_up()
         self.say(RECOVERED)
+
+    def _starting(self) -> str:
+        """Return a sentence that names the nodes that are starting, or "" if all are up."""
+        node_ids = [node_id for node_id in self.room.seen if node_id not in self.room.up]
+        return are(node_ids, "starting") if node_ids else ""
 
     # Building blocks for scenes
 
     def say(self, text: str) -> None:
         self.room.story.say(text, "scene")
+        self.note_progress()
+
+    def note_progress(self) -> None:
+        """Restart the stall timeout. A loop that calls this, or say(), must have a limit of its own."""
+        self._progress_at = clock.monotonic()
 
     async def read(self, seconds: float = READING) -> None:
         """Give the visitor time to read before the next action."""
@@ -111,16 +159,31 @@ class ScenePlayer:
         self._own_faults = self.room.faults()
 
     async def all_up(self) -> None:
+        """Bring back all nodes, and wait in slow motion until they are ready for a scene."""
         room = self.room
-        if room.pace != "slow":
-            room.set_pace("slow")
         self.bring_back(*room.seen)
-        await room.until(lambda: len(room.up) == len(room.seen) and room.leader and self._agree())
+        if room.pace == "steps":
+            room.set_pace("slow")
+        await room.until(lambda: self.visitors.have_begun)
+        if room.pace == "live":
+            room.set_pace("slow")
+        await room.until(self._is_ready)
 
-    def _agree(self) -> bool:
-        """Whether all nodes follow the leader, and have nearly all that it has."""
+    async def idle_leader(self) -> str:
+        """Return the leader, once all nodes are ready and no payment is under way."""
         room = self.room
+        await room.until(lambda: self._is_ready() and not any(seen["proposing"] for seen in room.seen.values()))
+        return room.leader
+
+    def _is_ready(self) -> bool:
+        """Return whether all nodes follow a leader that accepts writes, and have nearly all that it has."""
+        room = self.room
+        if len(room.up) < len(room.seen) or not room.leader:
+            return False
         leads = room.seen[room.leader]
+        # A new leader accepts no write until it has applied an entry of its own term.
+        if terms(leads).get(leads["applied"]) != leads["term"]:
+            return False
         return all(
             seen["term"] == leads["term"] and seen["leader"] == room.leader and room.behind(node_id) < 20
             for node_id, seen in room.seen.items()

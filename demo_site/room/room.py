@@ -7,7 +7,6 @@ started them.
 import asyncio
 import itertools
 import json
-from collections import deque
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -15,7 +14,8 @@ from typing import Any, NamedTuple
 
 from demo_site.demo.startup import start_cluster
 from demo_site.demo.story import Story as ConsoleStory
-from demo_site.room.context import SITES_VARIABLE, USER
+from demo_site.room.context import PAGE_VARIABLE, SITES_VARIABLE, USER
+from demo_site.room.entries import RecentEntries
 from demo_site.room.held import VOTES
 from demo_site.room.proxy import ProxyNetwork
 from demo_site.room.story import Story
@@ -32,7 +32,6 @@ PACES = {"live": (0.0, False), "slow": (FLIGHT, False), "steps": (FLIGHT, True)}
 POLL_INTERVAL = 0.05  # seconds
 BANK_INTERVAL = 0.4  # seconds between reads of the nodes' rows
 SILENT = 2.5  # seconds without a report after which a node counts as starting
-KEPT_ENTRIES = 60
 
 
 class Faults(NamedTuple):
@@ -45,14 +44,18 @@ class Faults(NamedTuple):
 class Room:
     """Created and started before the event loop runs, then healed and closed after it ends."""
 
-    def __init__(self, count: int, directory: Path, command: tuple[str, ...], environment: dict[str, str]) -> None:
+    def __init__(
+        self, count: int, directory: Path, command: tuple[str, ...], environment: dict[str, str], page_port: int
+    ) -> None:
         names = node_names(count)
-        ports = free_ports(2 * count)
+        spare_port, *ports = free_ports(2 * count + 1)
+        self.page_port = page_port or spare_port  # chosen now, because the nodes' sites link to the page
         self._socket_directory = TemporaryDirectory(prefix="raftlog-room-")  # a short path, as sockets need
         self._socket = open_socket(Path(self._socket_directory.name) / ROOM)
         self.network = ProxyNetwork(names, ports)
         self.sites = {name: f"http://127.0.0.1:{port}/" for name, port in zip(names, ports[count:], strict=True)}
         variables = {DIRECTORY_VARIABLE: self._socket_directory.name, SITES_VARIABLE: json.dumps(self.sites)}
+        variables[PAGE_VARIABLE] = f"http://127.0.0.1:{self.page_port}/"
         self.cluster = ProcessCluster(
             count,
             directory,
@@ -73,7 +76,7 @@ class Room:
         self._numbers = itertools.count(1)  # of the payments
         self.view = View(sites=self.sites, user=USER)
         self.story = Story(self.view)
-        self._entries: deque[str] = deque()  # the parts of the view that name entries, the newest last
+        self._entries = RecentEntries(self.view)
 
     def start(self, progress: ConsoleStory) -> None:
         """Start the nodes, and make the tables."""
@@ -215,12 +218,7 @@ class Room:
             if (asked := self._asked.get(number)) is not None and not asked.done():
                 asked.set_result(answer)
         for index, term, label in report.pop("entries", ()):
-            part = f"entry:{index}:{term}"
-            if part not in self.view:  # each new leader reports the latest entries again
-                self.view[part] = label
-                self._entries.append(part)
-            if len(self._entries) > KEPT_ENTRIES:
-                self.view.pop(self._entries.popleft(), None)
+            self._entries.add(index, term, label)
         for event in report.pop("events", ()):
             self.story.event(node_id, event, len(self.seen))
         self.seen[node_id] = after = seen | report
@@ -238,8 +236,13 @@ class Room:
                     del waiting[:100]
                 else:
                     await asyncio.sleep(POLL_INTERVAL)
-            await asyncio.wait(asked.values(), timeout=timeout + 5)
+            deadline = clock.monotonic() + timeout + 5
+            unanswered = set(asked.values())
+            while unanswered and self.cluster[node_id].is_running and clock.monotonic() < deadline:
+                _, unanswered = await asyncio.wait(unanswered, timeout=POLL_INTERVAL)
         finally:
+            if abandoned := [number for number, future in asked.items() if not future.done()]:
+                self._send(node_id, {"abandon": abandoned})
             for number in asked:
                 del self._asked[number]
         return [future.result() if future.done() else "unknown" for future in asked.values()]

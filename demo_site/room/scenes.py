@@ -5,13 +5,14 @@ A scene may rely on the nodes being as it has left them, because the player ends
 
 import asyncio
 
-from demo_site.room.player import READING, Scene, ScenePlayer
+from demo_site.room.player import READING, Scene, SceneFailed, ScenePlayer
 from demo_site.room.visitors import STEPS_TIMEOUT
 from demo_site.room.words import named, word
 
 NOTE = {"text": "Thank you!"}
 MISSED = 2_400  # entries that a server misses while it is away
 AT_ONCE = 150  # how many of those are in flight at a time
+ATTEMPTS = 3  # to have a leader write before it notices that it is cut off
 
 
 def scenes_for(nodes: int) -> dict[str, Scene]:
@@ -37,9 +38,9 @@ def scenes_for(nodes: int) -> dict[str, Scene]:
 
 async def election(player: ScenePlayer) -> None:
     room = player.room
-    old = room.leader
-    player.say(f"Node {old} leads, and sends each transfer to all the others. In a moment, it will be killed.")
+    player.say(f"Node {room.leader} leads, and sends each transfer to all the others. In a moment, the leader dies.")
     await player.read()
+    old = await room.some_leader()
     player.kill(old)
     await room.some_leader()
     await player.transfers(2)
@@ -47,7 +48,8 @@ async def election(player: ScenePlayer) -> None:
     player.say(f"Node {new} continues where node {old} left off. Node {old} restarts and catches up.")
     player.bring_back(old)
     await player.caught_up(old)
-    player.say(f"Node {old} is up to date again and follows node {await room.some_leader()}.")
+    leader = await room.some_leader()
+    player.say(f"Node {old} is up to date again and {'leads' if leader == old else f'follows node {leader}'}.")
 
 
 async def lonely(player: ScenePlayer) -> None:
@@ -68,22 +70,25 @@ async def lonely(player: ScenePlayer) -> None:
 async def write_alone(player: ScenePlayer) -> str:
     """Make a leader write entries that no other node receives. Returns that leader, which is cut off."""
     room = player.room
-    while True:
-        await room.some_leader()
-        await player.caught_up(*room.seen)
-        old = room.leader
+    for attempt in range(1, ATTEMPTS + 1):
+        old = await player.idle_leader()
         player.say(f"Node {old} leads. Its network fails, but it doesn't know that yet.")
         end = room.seen[old]["last"] + 3
         player.cut(old)
         writing = asyncio.create_task(room.pay(old, "note", [NOTE] * 3, timeout=3))
-        while room.seen[old]["last"] < end and not writing.done():
-            await player.read(0.05)
-        if room.seen[old]["last"] >= end:
-            player.say(f"Three people leave a note at node {old}. It stores the notes, but no other node responds.")
-            await writing
-            return old
-        player.say(f"Node {old} noticed before anyone wrote. Trying again.")
-        await player.all_up()
+        try:
+            while room.seen[old]["last"] < end and not writing.done():
+                await player.read(0.05)
+            if room.seen[old]["last"] >= end:
+                player.say(f"Three people leave a note at node {old}. It stores the notes, but no other node responds.")
+                await writing
+                return old
+        finally:
+            writing.cancel()
+        if attempt < ATTEMPTS:
+            player.say(f"Node {old} did not store three notes while it still led. Trying again.")
+            player.bring_back(old)
+    raise SceneFailed(f"in {word(ATTEMPTS)} attempts, no leader stored the notes while it was cut off")
 
 
 async def most(player: ScenePlayer) -> None:
@@ -136,7 +141,9 @@ async def behind(player: ScenePlayer) -> None:
         try:
             while room.behind(away) < MISSED:
                 # Each note is an entry, whereas many calls of a command would share one.
-                await room.pay(await room.some_leader(), "note", [NOTE] * AT_ONCE, timeout=60)
+                answers = await room.pay(await room.some_leader(), "note", [NOTE] * AT_ONCE, timeout=60)
+                if set(answers) == {"done"}:
+                    player.note_progress()
         finally:
             if room.pace == "live":  # unless the visitor has chosen another
                 room.set_pace("slow")

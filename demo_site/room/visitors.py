@@ -7,7 +7,7 @@ from collections import deque
 from typing import Any
 
 from demo_site.bank.money import euros
-from demo_site.room.room import FLIGHT, Room
+from demo_site.room.room import FLIGHT, POLL_INTERVAL, Room
 from raftlog.utils import clock
 
 PEOPLE = ("Ada", "Ben", "Cleo", "Dan", "Eve", "Finn")
@@ -25,6 +25,8 @@ class Visitors:
         self.acknowledged: set[str] = set()  # references of the acknowledged transfers
         self.paid_in = 0  # acknowledged deposits, in cents
         self.is_resting = False  # paused while a scene makes its own payments
+        self.have_begun = False  # whether the accounts are open and the first payments are made
+        self._deposits = 0  # the visitor's own that have no outcome yet
         self._numbers = itertools.count(1)
         self._tasks: set[asyncio.Task[Any]] = set()
         self._done: deque[float] = deque()  # when the payments of the last seconds were acknowledged
@@ -37,13 +39,22 @@ class Visitors:
 
     async def run(self) -> None:
         """Open the accounts, and pay until the event loop ends."""
-        await self.pay_in_many(await self.room.some_leader(), [OPENING_BALANCE] * len(PEOPLE))
+        await self._open_accounts()
         await self.pay_many(await self.room.some_leader(), FIRST_PAYMENTS)
         self.room.set_pace("slow")
+        self.have_begun = True
         while True:
             await self._pause()
             if payer := self._at():
                 self._begin(self.pay(payer, STEPS_TIMEOUT if self.room.pace == "steps" else WAIT_TIMEOUT))
+
+    async def _open_accounts(self) -> None:
+        """Repeat each opening deposit until it is confirmed, because the visitor may already be killing nodes."""
+        deposits = [{"name": name, "amount": OPENING_BALANCE, "idempotency_key": f"open-{name}"} for name in PEOPLE]
+        while deposits:
+            answers = await self._pay_all(await self.room.some_leader(), "pay_in", deposits, WAIT_TIMEOUT)
+            deposits = [deposit for deposit, answer in zip(deposits, answers, strict=True) if answer != "done"]
+            await asyncio.sleep(POLL_INTERVAL)
 
     async def _pause(self) -> None:
         """Wait until the next payment is due. In slow motion only one is in flight at a time, unless it stalls."""
@@ -92,11 +103,6 @@ class Visitors:
         """Make `count` transfers at this node and return the responses."""
         return await self._pay_all(node_id, "transfer", [self.transfer() for _ in range(count)], timeout)
 
-    async def pay_in_many(self, node_id: str, amounts: list[int]) -> list[str]:
-        """Deposit these amounts for each person in turn."""
-        payments = [{"name": name, "amount": amount} for name, amount in zip(itertools.cycle(PEOPLE), amounts)]
-        return await self._pay_all(node_id, "pay_in", payments, 60.0)
-
     async def _pay_all(self, node_id: str, command: str, payments: list[dict[str, Any]], timeout: float) -> list[str]:
         answers = await self.room.pay(node_id, command, payments, timeout)
         done = [payment for payment, answer in zip(payments, answers, strict=True) if answer == "done"]
@@ -116,15 +122,21 @@ class Visitors:
         """Repeat the deposit until its outcome is known. The idempotency key makes it take effect only once."""
         deposit = {"name": name, "amount": DEPOSIT, "idempotency_key": f"deposit-{next(self._numbers)}"}
         node_id = self._at()
+        self._count_deposits(+1)
         self._tell(f"{name} deposits €{euros(DEPOSIT)} at node {node_id}.")
         while (answer := await self._try_deposit(node_id, deposit)) in ("unknown", "refused"):
             self._tell(f"{name} has no confirmation from node {node_id}, and asks again once a majority is reachable.")
             await asyncio.sleep(FLIGHT)
             node_id = random.choice(await self.room.until(self.room.with_majority))
+        self._count_deposits(-1)
         if answer == "done":
             self._tell(f"{name} is told: your deposit is safe. A majority has it on disk.")
         else:
             self._tell(f"{name} is told: the deposit failed ({answer}).")
+
+    def _count_deposits(self, change: int) -> None:
+        self._deposits += change
+        self.room.view.show("has_open_deposit", self._deposits > 0)
 
     async def _try_deposit(self, node_id: str, deposit: dict[str, Any]) -> str:
         """Wait for the node's answer for as long as it can reach a majority, however slowly the visitor steps."""

@@ -27,7 +27,7 @@ POLICY = (
 )
 
 
-def serve_page(room: Room, visitors: Visitors, port: int, on_listening: Callable[[str], None]) -> None:
+def serve_page(room: Room, visitors: Visitors, on_listening: Callable[[str], None]) -> None:
     """Serve until SIGINT or SIGTERM. Call from the main thread."""
     from raftlog.raft.transport.daphne import DaphneServer  # installs the reactor of this process
 
@@ -41,7 +41,7 @@ def serve_page(room: Room, visitors: Visitors, port: int, on_listening: Callable
     async def background() -> None:
         await asyncio.gather(room.run(), room.run_banks(), visitors.run(), player.run())
 
-    server = DaphneServer(application, "127.0.0.1", port, on_listening=listening, background=background)
+    server = DaphneServer(application, "127.0.0.1", room.page_port, on_listening=listening, background=background)
     before = {number: signal.signal(number, lambda *_: server.stop()) for number in (signal.SIGINT, signal.SIGTERM)}
     try:
         server.run()

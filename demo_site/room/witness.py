@@ -59,6 +59,7 @@ class Witness(threading.Thread):
         self._requests = requests
         self._socket_directory = Path(os.environ[DIRECTORY_VARIABLE])
         self._tasks: set[asyncio.Task[None]] = set()
+        self._notes: dict[int, asyncio.Task[None]] = {}  # the unanswered ones, by number
         self._answers: list[list[Any]] = []
         self._reported: dict[str, Any] = {}
         self._reported_at = 0.0
@@ -82,13 +83,20 @@ class Witness(threading.Thread):
         asked = json.loads(self._socket.recv(MAX_BYTES))
         if "pace" in asked:
             Pace.seconds, Pace.by_steps, Pace.step = asked["pace"]
-        for payment in asked.get("pay", ()):
-            self._begin(self._pay(*payment))
+        for number, name, arguments, timeout in asked.get("pay", ()):
+            task = self._begin(self._pay(number, name, arguments, timeout))
+            if name == "note":
+                self._notes[number] = task
+        # Notes queue for a few threads. Those of a scene that has ended would hold up the next scene for a minute.
+        for number in asked.get("abandon", ()):
+            if number in self._notes:
+                self._notes.pop(number).cancel()
 
-    def _begin(self, work: Coroutine[Any, Any, None]) -> None:
+    def _begin(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = asyncio.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
+        return task
 
     async def _pay(self, number: int, name: str, arguments: dict[str, Any], timeout: float) -> None:
         """Propose a command of the bank, or add a note, as a view of the site would."""
@@ -109,6 +117,7 @@ class Witness(threading.Thread):
             answer = "too little money"
         except (RaftlogError, OperationalError, TimeoutError) as error:
             answer = f"{type(error).__name__}: {error}"
+        self._notes.pop(number, None)
         self._answers.append([number, answer])
 
     def _report(self, node: Any) -> None:

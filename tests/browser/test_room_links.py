@@ -13,6 +13,8 @@ __all__ = ["browser"]  # the fixture
 
 pytestmark = [pytest.mark.long("browser"), pytest.mark.timeout(600)]
 
+TUTORIAL_TITLE = "A site on three nodes"
+
 
 @pytest.fixture(scope="module")
 def demo(tmp_path_factory):
@@ -69,19 +71,21 @@ def test_every_link_of_the_page_and_of_the_bank_leads_to_its_node(room, tab):
             continue
         followed.add(link)
         assert tab.goto(address).status == 200, link
-        if urlsplit(address).path == "/admin/":
+        if address.startswith(room.address):
+            assert tab.inner_text("h1") == ("raftlog" if address == room.address else TUTORIAL_TITLE)
+        elif urlsplit(address).path == "/admin/":
             assert tab.is_visible("#login-form")
         else:
             assert tab.inner_text("h1") == f"The bank on node {text}"
             assert "Log in as demo, with the password demo." in tab.inner_text("body")
             waiting += links(tab)
-    assert len(followed) == 9  # each node's bank, and its admin from the page and from the bank
+    assert len(followed) == 11  # each node's bank, its admin from the page and from the bank, the page, the tutorial
 
 
 def test_the_page_leads_to_the_tutorial(room):
     violations = violations_of(room.page)
     room.page.click("#next a")
-    assert room.page.inner_text("h1") == "Add replicated state to a project"
+    assert room.page.inner_text("h1") == TUTORIAL_TITLE
     assert violations == []
 
 
@@ -126,10 +130,12 @@ def test_step_by_step_the_sites_do_not_wait_for_steps_but_a_deposit_does(room, t
     deposit(room, "Zoe")
     room.page.wait_for_timeout(15_000)  # longer than the timeout of a request
     assert "Zoe deposits" in room.page.inner_text("#deposit")
+    assert "The deposit waits for this button" in room.page.inner_text("#deposit-waits:visible")
     while "Zoe deposits" in room.page.inner_text("#deposit"):
-        room.page.click("#step")
+        room.page.evaluate("document.getElementById('deposit-step').click()")  # it disappears with the answer
         room.page.wait_for_timeout(1_000)
     wait_for_deposit(room, "Zoe is told: your deposit is safe.")
+    room.page.wait_for_selector("#deposit-waits", state="hidden")
 
 
 def test_a_deposit_whose_nodes_are_killed_takes_effect_once(room):

@@ -10,10 +10,11 @@ from unittest import mock
 import pytest
 from django.contrib.auth.models import User
 from django.db import transaction
-from django.urls import path
+from django.urls import path, resolve
 
 from demo_site.bank import commands, forms, views
-from demo_site.bank.models import Account, Transfer
+from demo_site.bank.models import Account, Note, Transfer
+from demo_site.room.files import TUTORIAL
 from raftlog.exceptions import IdempotencyKeyReused, OutcomeUnknown, Overloaded, ReadNotConfirmed
 from raftlog.exceptions.proposals import NoLeader
 from tests.admin.conftest import with_admin
@@ -21,6 +22,7 @@ from tests.admin.conftest import with_admin
 __all__ = ["with_admin"]  # the fixture
 
 KEY = "7178e02e-3a83-477d-b93e-3f0dfe974eb8"
+PAGE = "http://127.0.0.1:8000/"
 TRANSFER = {"action": "transfer", "source": "Ada", "target": "Ben", "amount": "1"}
 
 
@@ -28,13 +30,15 @@ TRANSFER = {"action": "transfer", "source": "Ada", "target": "Ben", "amount": "1
 def bank(db, with_admin, settings, monkeypatch):
     from django.contrib.admin import AdminSite
 
-    from demo_site.bank.admin import AccountAdmin
+    from demo_site.bank.admin import AccountAdmin, TransferAdmin
 
     site = AdminSite()
     site.register(Account, AccountAdmin)
+    site.register(Transfer, TransferAdmin)
     settings.ROOT_URLCONF = urls = types.ModuleType("urls")
     urls.urlpatterns = [path("", views.front, name="front"), path("admin/", site.urls)]
     settings.NODE_ID, settings.STATIC_URL = "a", "/static/"
+    settings.DEMO_PAGE = PAGE
     settings.SESSION_ENGINE = "django.contrib.sessions.backends.signed_cookies"
     settings.MIDDLEWARE = [
         "django.contrib.sessions.middleware.SessionMiddleware",
@@ -50,7 +54,7 @@ def bank(db, with_admin, settings, monkeypatch):
     for name in ("Ada", "Ben"):
         Account.objects.create(name=name, balance=111_77, paid_in=111_77)
     yield
-    site.unregister(Account)  # Django knows every site until it is garbage-collected
+    site.unregister([Account, Transfer])  # Django knows every site until it is garbage-collected
 
 
 def said(client, form):
@@ -73,7 +77,7 @@ def test_the_page_links_to_the_admin_and_to_each_site_that_is_up_and_shows_euros
         a, b = (f"http://127.0.0.1:{each.getsockname()[1]}/" for each in (up, down))
         settings.NODE_SITES = {"a": a, "b": b, "c": a}
         page = client.get("/").text
-    assert re.findall(r'<a href="(.*?)"', page) == ["/admin/", a, a]
+    assert re.findall(r'<a href="(.*?)"', page) == ["/admin/", PAGE, a, a, PAGE + TUTORIAL]
     assert "b is down" in page
     assert "Log in as <b>demo</b>" in page
     assert ">111.77<" in page
@@ -153,10 +157,48 @@ def test_after_an_outage_the_form_can_be_sent_again_with_the_same_key(client, er
     assert keys(page)[1] == KEY
 
 
-def test_the_admin_neither_creates_nor_loses_money(client, monkeypatch):
+@pytest.fixture
+def logged_in(client, monkeypatch):
     for method in ("log_addition", "log_change"):  # the test database has no table for the admin's history
         monkeypatch.setattr(f"django.contrib.admin.ModelAdmin.{method}", mock.Mock())
     client.force_login(User.objects.create_superuser("demo"))
+
+
+def admin_page(rf, model, view, *arguments):
+    """Return the context of a page of the admin, without rendering it."""
+    request = rf.get("/")
+    request.user = User.objects.get()
+    changelist = resolve(f"/admin/bank/{model}/").func
+    return getattr(changelist.model_admin, view)(request, *arguments).context_data
+
+
+def test_an_account_with_thousands_of_notes_can_be_saved_while_more_arrive(client, rf, logged_in):
+    ada = Account.objects.get(name="Ada")
+    Note.objects.bulk_create(Note(account=ada, text="Thanks") for _ in range(2_400))
+    newest = Note.objects.latest("pk")
+    [inline] = admin_page(rf, "account", "change_view", str(ada.pk))["inline_admin_formsets"]
+    forms_shown = [inline.formset.management_form, *inline.formset]
+    sent = {field.html_name: field.value() for form in forms_shown for field in form if field.value() is not None}
+    sent[inline.formset.initial_forms[-1]["text"].html_name] = "Edited"
+    Note.objects.bulk_create(Note(account=ada, text="Later") for _ in range(100))
+    assert client.post(f"/admin/bank/account/{ada.pk}/change/", sent).status_code == 302
+    assert Note.objects.get(text="Edited") == newest
+    assert Note.objects.count() == 2_500
+
+
+def test_the_admin_lists_the_newest_transfer_first(client, rf, logged_in):
+    for amount in ("1", "2"):
+        said(client, TRANSFER | {"amount": amount})
+    assert [row.amount for row in admin_page(rf, "transfer", "changelist_view")["cl"].result_list] == [200, 100]
+
+
+def test_paid_in_is_described_as_including_deposits():
+    commands.pay_in.function(name="Ada", amount=1)
+    assert Account.objects.get(name="Ada").paid_in == 111_78
+    assert "later deposits" in Account._meta.get_field("paid_in").help_text
+
+
+def test_the_admin_neither_creates_nor_loses_money(client, logged_in):
     form = {"name": "Mary  Ann", "balance": 5, "paid_in": 9, "note_set-TOTAL_FORMS": 0, "note_set-INITIAL_FORMS": 0}
     ada = f"/admin/bank/account/{Account.objects.get(name='Ada').pk}"
     assert client.post(f"{ada}/change/", form).status_code == 302

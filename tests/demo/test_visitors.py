@@ -15,7 +15,7 @@ from demo_site.room.visitors import Visitors
 class ScriptedRoom:
     """Gives these answers in turn. For None, the node is killed before it answers."""
 
-    until = Room.until
+    until, some_leader, leader = Room.until, Room.some_leader, "a"
 
     def __init__(self, up, answers=()):
         self.up, self.answers = up, list(answers)
@@ -42,11 +42,21 @@ def test_a_deposit_is_repeated_with_one_key_until_it_is_confirmed(monkeypatch, a
 
     async def deposit():
         visitors.pay_in("Zoe")
+        await asyncio.sleep(0)
+        assert room.view.get("has_open_deposit")
         await room.until(lambda: "is safe" in str(room.view.get("deposit")))
 
     asyncio.run(asyncio.wait_for(deposit(), 20))
     assert room.keys == ["deposit-1"] * len(answers)
     assert visitors.paid_in == 10_00
+    assert not room.view["has_open_deposit"]
+
+
+def test_the_accounts_are_opened_even_if_the_first_leader_dies(monkeypatch):
+    monkeypatch.setattr(module, "PEOPLE", ["Ada"])
+    room = ScriptedRoom(["a", "b", "c"], ["unknown", "done"])
+    asyncio.run(Visitors(room)._open_accounts())
+    assert room.keys == ["open-Ada"] * 2
 
 
 def test_the_next_payment_waits_for_a_request_to_a_site():

@@ -69,8 +69,30 @@
         act("pay", $("name").value, (text) => write($("deposit"), text));
         $("pay").reset(); // the name is required, so the form cannot be sent twice
     };
-    // The second click of a double click would only complain about the empty field.
-    $("pay").querySelector("button").onclick = (event) => { if (event.detail > 1) event.preventDefault(); };
+    $("deposit-step").onclick = () => act("step");
+
+    // After the first click, the opposite button or another one is under the pointer, so a double click counts once.
+    // Only a step may be repeated quickly.
+    const actsOnce = (target) => target.closest("button:not(.word, #step, #deposit-step)");
+    const DOUBLE_TAP = {milliseconds: 500, pixels: 24};
+    let lastTap = null;
+    const isDoubleTap = (event) => { // not every browser counts taps in `detail`
+        if (event.pointerType !== "touch") return false;
+        const before = lastTap;
+        lastTap = event;
+        return before !== null && event.timeStamp - before.timeStamp < DOUBLE_TAP.milliseconds
+            && Math.hypot(event.clientX - before.clientX, event.clientY - before.clientY) < DOUBLE_TAP.pixels;
+    };
+    document.addEventListener("click", (event) => {
+        const isRepeat = isDoubleTap(event) || event.detail > 1;
+        if (!isRepeat || !actsOnce(event.target)) return;
+        event.preventDefault();
+        event.stopPropagation();
+    }, {capture: true});
+    // The same holds for a key that is held down, because the focus passes to the opposite button.
+    document.addEventListener("keydown", (event) => {
+        if (event.repeat && event.key === "Enter" && actsOnce(event.target)) event.preventDefault();
+    });
 
     // Rendering
 
@@ -184,6 +206,7 @@
         $("health").className = view.leader ? "" : "ill";
         document.querySelectorAll("#pace input").forEach((input) => { input.checked = input.value === view.pace; });
         $("step").hidden = $("holding").hidden = view.pace !== "steps";
+        $("deposit-waits").hidden = view.pace !== "steps" || !view.has_open_deposit;
         for (const button of $("scenes").children) {
             const isOn = button.dataset.scene === view.scene;
             button.setAttribute("aria-pressed", isOn);

@@ -189,14 +189,14 @@ def in_ms(value: float | None) -> str | None:
 
 def serve(nodes: int, directory: Path, output: Output, progress: Output, port: int, *, browse: bool) -> int:
     """Serve the page until Ctrl-C or SIGTERM, then restore all nodes and compare them. Returns the exit code."""
-    room = Room(nodes, directory, MANAGE, {"DJANGO_SUPERUSER_PASSWORD": USER})
+    room = Room(nodes, directory, MANAGE, {"DJANGO_SUPERUSER_PASSWORD": USER}, port)
     try:
         with Story(progress.stream, list(room.cluster.nodes)) as story:
             room.start(story)
             with story.step("creating the admin's user"):
                 make_user(next(iter(room.cluster)))
         visitors = Visitors(room)
-        serve_page(room, visitors, port, lambda address: announce(room, progress, address, browse=browse))
+        serve_page(room, visitors, lambda address: announce(room, progress, address, browse=browse))
         progress.line("bringing all nodes back, to compare their databases")
         index = room.heal()
         found = compare({node.node_id: node.database for node in room.cluster}, visitors.acknowledged)
