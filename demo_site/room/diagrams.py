@@ -35,7 +35,7 @@ def diagram_as_html(source: str) -> str:
     except KeyError, UnknownSyntax:
         return format_html('<p class="diagram">{}</p>', NOT_SHOWN)
     rows = format_html_join("", "<li><b>{}</b>{}</li>", ((_plain(who), _plain(what)) for who, what in items))
-    return format_html('<{0} class="diagram">{1}</{0}>', "ol" if heading == "sequenceDiagram" else "ul", rows)
+    return format_html('<ul class="diagram">{}</ul>', rows)
 
 
 def _plain(text: str) -> str:
@@ -55,7 +55,8 @@ def _messages(lines: list[str]) -> list[tuple[str, str]]:
         elif found := MESSAGE.fullmatch(line):
             items.append(_item(" → ".join(names.get(each, each) for each in (found[1], found[2])), found[3]))
         elif found := NOTE.fullmatch(line):
-            items.append(_item(" and ".join(names.get(each, each) for each in re.findall(r"\w+", found[1])), found[2]))
+            is_wide = "," in found[1]  # then it also spans the participants between the two that it names
+            items.append(_item("Note" if is_wide else names.get(found[1], found[1]), found[2]))
         else:
             raise UnknownSyntax(line)
     return items

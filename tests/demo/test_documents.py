@@ -70,7 +70,7 @@ def test_what_is_not_served_is_not_linked():
     [
         (
             "---\nconfig: {}\n---\nsequenceDiagram\nparticipant A as Node A\nA-->>B: a <i>\nNote over A,B: x<br/>y",
-            ["Node A → B: a &lt;i&gt;", "Node A and B: x y"],
+            ["Node A → B: a &lt;i&gt;", "Note: x y"],
         ),
         ('stateDiagram-v2\nstate "Open" as O\n[*] --> O: lock\nO --> [*]', ["Start → Open: lock", "Open → End"]),
         (
