@@ -15,6 +15,7 @@ lazy from tests.simulation.simulation import Simulation
 ELECTION_TIMEOUTS: Final = 6  # within which a write must succeed: 3 s by default
 DURATIONS: Final = (5.0, 10.0, 20.0)  # seconds
 WRITE_INTERVAL: Final = 0.4  # seconds
+EARLIER_FAULTS_END: Final = 4.0  # seconds
 
 
 class Outage:
@@ -103,7 +104,9 @@ FAULTS: Final = (
 
 def check_recovery_time(simulation: Simulation) -> None:
     """The cluster must have settled. Raises Violation."""
-    simulation.network.heal()  # an earlier fault may have scheduled a cut
+    # An earlier fault may have scheduled a cut, or the end of one, which would also end a part of this outage.
+    simulation.run_until(lambda: False, EARLIER_FAULTS_END)
+    simulation.network.heal()
     leader = simulation.leader()
     if leader is None or not simulation.tolerates(simulation.safety.configuration, without=leader):
         return
