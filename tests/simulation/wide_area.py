@@ -79,16 +79,17 @@ class WideAreaSimulation(Simulation):
     def wait_for_lasting_leader(self) -> tuple[SimulatedNode, float]:
         """Return the first leader that lasts, and the time at which it committed its first entry."""
         deadline = self.now + LIVENESS_BOUND
+        quiet_seconds = QUIET_TIMEOUTS * self.profile.settings.election_timeout
         while self.now < deadline:
             self.run_until(self._has_working_leader, LIVENESS_BOUND)
             began_at, step_downs = self.now, self.counters["SteppedDown"]
-            self.run_until(
-                lambda before=step_downs: self.counters["SteppedDown"] > before,
-                QUIET_TIMEOUTS * self.profile.settings.election_timeout,
-            )
-            if (leader := self.leader()) is not None and self.counters["SteppedDown"] == step_downs:
+            self.run_until(partial(self._has_more_step_downs, step_downs), quiet_seconds)
+            if (leader := self.leader()) is not None and not self._has_more_step_downs(step_downs):
                 return leader, began_at
         raise Violation("liveness", f"no leader lasted within {LIVENESS_BOUND:.0f} s")
+
+    def _has_more_step_downs(self, count: int) -> bool:
+        return self.counters["SteppedDown"] > count
 
     def _has_working_leader(self) -> bool:
         leader = self.leader()

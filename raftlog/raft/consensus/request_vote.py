@@ -185,9 +185,12 @@ def receive_request_vote(state: ServerState, message: RequestVote, now: float) -
 def _grant_pre_vote(state: ServerState, message: RequestVote, now: float) -> None:
     """Give the sender time for its election, and give up this server's own pre-vote if the sender ranks higher.
 
-    Two servers that begin within one round trip would both win their pre-votes, and then split the vote.
+    Two servers that begin within one round trip would both win their pre-votes, and then split the vote. A server
+    gives way only once in a term, because a rival that cannot receive would ask for ever without winning.
     """
-    if state.role is Role.PRE_CANDIDATE and _rank(state, message.sender) < _rank(state, state.node_id):
+    is_outranked = state.role is Role.PRE_CANDIDATE and _rank(state, message.sender) < _rank(state, state.node_id)
+    if is_outranked and state.gave_way_in_term < state.current_term:
+        state.gave_way_in_term = state.current_term
         roles.become_follower(state, state.current_term, "", now)
     timing.wait_for_candidate(state, now)
 

@@ -295,6 +295,8 @@ class ServerState:
         # When this server voted, for itself or another, in an election whose result it is waiting for; otherwise -inf.
         # Changes: roles.py, request_vote.py.
         self.voted_at = -inf
+        # The last term in which this server gave up its pre-vote for a rival, or -1. Changes: request_vote.py.
+        self.gave_way_in_term = -1
         # Until then nobody gets this server's vote, itself included, except a server that the leader chose (leases.py).
         # Changes: leases.hold_votes(), and read_leases.py on a leader. Invariant: never decreases.
         self.votes_held_until = -inf
