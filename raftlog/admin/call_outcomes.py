@@ -22,6 +22,18 @@ class CallOutcomes(NamedTuple):
     unfinished: int
 
 
+def calls_that_will_run(selected: QuerySet[ScheduledCall]) -> list[int]:
+    """Return the keys of the first MAX_FOLLOWED calls that run if these are made due.
+
+    A schedule has only one waiting call, which runs instead of its failed one.
+    """
+    periodic = ScheduledCall.objects.using(selected.db).filter(due_at__isnull=False)
+    waiting = periodic.filter(failed_at=0, command__in=selected.filter(due_at__isnull=False).values("command"))
+    others = selected.exclude(due_at__isnull=False, command__in=waiting.values("command"))
+    keys = [key for calls in (waiting, others) for key in calls.values_list("pk", flat=True)[:MAX_FOLLOWED]]
+    return keys[:MAX_FOLLOWED]
+
+
 def of_calls(alias: str, keys: list[int]) -> CallOutcomes:
     """Read the outcomes of these calls. A call that succeeds is deleted, and one that fails gets a failure."""
     failures = list(ScheduledCall.objects.using(alias).filter(pk__in=keys).values_list("failure", flat=True))

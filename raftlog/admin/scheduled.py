@@ -169,7 +169,7 @@ class ScheduledCallAdmin(ConfirmedActionsAdmin):
         if not request.POST.get("post"):
             return self.confirmation(request, queryset, "run_now", "Run these calls now?")
         self.log_each(request, queryset, "Asked to run it now.")
-        keys = list(queryset.values_list("pk", flat=True)[: call_outcomes.MAX_FOLLOWED])
+        keys = call_outcomes.calls_that_will_run(queryset)
         count = schedule_table.run_now(queryset, schedule.cluster_time())
         if count == len(keys):
             self.report_calls(request, call_outcomes.wait_for(partial(call_outcomes.of_calls, queryset.db, keys)))

@@ -166,6 +166,26 @@ def test_running_a_schedule_reports_its_outcome(as_staff, declare, monkeypatch):
     assert messages_of(response) == ["1 call failed with OutOfStock."]
 
 
+@pytest.mark.parametrize(
+    ("work", "message"),
+    [
+        (fail_due_calls, "1 call failed with OutOfStock."),
+        (lambda: None, "1 call is now due, but has not finished yet. Reload the list to check."),
+    ],
+)
+def test_a_schedules_failed_call_has_the_outcome_of_the_call_that_runs_instead(
+    as_staff, declare, monkeypatch, work, message
+):
+    command, now = declare(lambda: None, cron="0 3 * * *"), clock.wall_microseconds()
+    periodic.advance("default", now, registry.schedules())
+    periodic.run_now("default", command.name, now)
+    fail_due_calls()
+    form = {"action": "run_now", "_selected_action": ScheduledCall.objects.get().pk, "post": "yes"}
+    periodic.run_now("default", command.name, now)
+    leader_does(monkeypatch, work)
+    assert messages_of(as_staff(is_superuser=True).post(LIST, form)) == [message]
+
+
 @pytest.mark.parametrize("action", ["pause", "reset"])
 def test_a_confirmation_says_that_a_running_call_is_discarded(as_staff, declare, action):
     command = declare(lambda: None, cron="0 3 * * *")
