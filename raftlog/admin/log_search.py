@@ -28,23 +28,33 @@ from raftlog.admin.log_values import FieldDisplay, readable, without_icon
 from raftlog.admin.row_access import RowAccess
 
 _STORED_PARTS: Final = ("command", "actor", "arguments", "idempotency_key", "result", "exception", "message", "tables")
+_NUMBER: Final = re.compile(r"\d+([.,]\d+)*")
+_TYPES_WITH_NUMBERS: Final = (str, Decimal, int, float)
+_CUT_OFF: Final = "…"  # ends a text of which the Log shows only the beginning
 
 
 class LogSearch:
     """The words that one request is looking for."""
 
     def __init__(self, query: str, access: RowAccess) -> None:
-        self.words = {word.lower(): _pattern(word.lower()) for word in _terms(query)}
+        self.words = {term.removesuffix(_CUT_OFF): _pattern(term) for term in _terms(query.lower())}
         self._access = access
         self._display = FieldDisplay(access)
         self._user_names: dict[str, str] = {}
 
     def matches(self, item: dict[str, Any]) -> bool:
-        missing = [word for word in self.words if not any(_has_word(value, word) for value in _stored_values(item))]
+        missing = [word for word in self.words if not self._is_stored(word, item)]
         if not missing:
             return True
         shown = "\n".join(self._shown_texts(item)).lower()
         return all(self.words[word].search(shown) for word in missing)
+
+    def _is_stored(self, word: str, item: dict[str, Any]) -> bool:
+        """Return whether a stored value has the word. Any part of a text counts, unless the word is a number."""
+        values = _stored_values(item)
+        if _NUMBER.fullmatch(word):
+            return any(self.words[word].search(str(value)) for value in values if type(value) in _TYPES_WITH_NUMBERS)
+        return any(_has_word(value, word) for value in values)
 
     def _shown_texts(self, item: dict[str, Any]) -> Iterator[str]:
         """Yield the texts of the item's row in the list, and the values that only its own page has."""
@@ -75,17 +85,23 @@ def _time_text(time: datetime.datetime | None) -> str:
 
 
 def _terms(query: str) -> Iterator[str]:
-    """Split a search as the admin does, where quotes keep a phrase together. "…" marks a text that was cut off."""
+    """Split a search as the admin does, where quotes keep a phrase together."""
     for term in smart_split(query):
         is_quoted = len(term) > 1 and term[0] in "\"'" and term[-1] == term[0]
-        if term := (unescape_string_literal(term) if is_quoted else term).removesuffix("…"):
-            yield term
+        text = unescape_string_literal(term) if is_quoted else term
+        if text.removesuffix(_CUT_OFF):
+            yield text
 
 
-def _pattern(word: str) -> re.Pattern[str]:
-    """Return a pattern for the word, which neither begins nor ends inside a number, a date or a time."""
+def _pattern(term: str) -> re.Pattern[str]:
+    """Return a pattern for the term, which neither begins nor ends inside a number, a date or a time.
+
+    A term that was cut off may end anywhere, and a fraction may have more zeros.
+    """
+    word = term.removesuffix(_CUT_OFF)
+    zeros = "0*" if re.search(r"\d\.\d+$", word) else ""
     start = r"(?<!\d)(?<!\d[.,:+-])" if word[0].isdigit() else ""
-    end = r"(?![.,:+-]?\d)" if word[-1].isdigit() else ""
+    end = rf"{zeros}(?![.,:+-]?\d)" if term[-1].isdigit() else ""
     return re.compile(start + re.escape(word) + end)
 
 

@@ -121,6 +121,19 @@ def test_a_number_is_found_only_as_a_whole(log, query, found):
     assert log.indices(f"q={query}") == found
 
 
+@pytest.mark.parametrize(("query", "found"), [("12.50", [1]), ("12.5", [1]), ("2.5", []), ("345", [2]), ("34", [])])
+def test_a_decimal_or_a_number_in_a_text_is_found_only_as_a_whole(pages, query, found):
+    pages.payloads.append(call("shop.pay", {"amount": Decimal("12.50")}))
+    pages.payloads.append(call("shop.pay", {"amount": Decimal("112.50"), "note": "order-345"}))
+    assert pages.indices(f"q={query}") == found
+
+
+def test_a_word_that_the_list_has_cut_off_inside_a_number_is_found(pages):
+    pages.payloads.append(call("shop.pay", {f"number_{each}": 10**17 for each in range(9)}))
+    [word] = [each for each in pages.rows()[0].split() if each.endswith("0…")]
+    assert pages.indices(f"q={quote(word)}") == [1]
+
+
 @pytest.mark.parametrize(
     ("field", "stored", "shown"),
     [
