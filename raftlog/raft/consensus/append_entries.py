@@ -44,7 +44,9 @@ FEW_ENTRIES, FEW_BYTES = 128, 32 * 1024
 
 
 def propose(state: ServerState, payloads: Sequence[bytes], log_time: int, now: float) -> EntryId:
-    """§5.3: "The leader appends the command to its log as a new entry". Returns the id of the first entry.
+    """Append `payloads` to the leader's log, and return the id of the first new entry.
+
+    §5.3: "The leader appends the command to its log as a new entry".
 
     Args:
         log_time: Microseconds since the epoch. The time is raised to the last entry's log time if lower.
@@ -72,7 +74,10 @@ def propose(state: ServerState, payloads: Sequence[bytes], log_time: int, now: f
 
 
 def must_accept_proposals(state: ServerState, now: float) -> None:
-    """Raises NotLeader, or LeaderBusy if this leader appends nothing at the moment."""
+    """Check that this server accepts proposals now.
+
+    Raises NotLeader, or LeaderBusy if this leader appends nothing at the moment.
+    """
     leadership = state.must_lead()
     if leadership.transfer_to and now < leadership.transfer_deadline:
         raise LeaderBusy(
@@ -85,7 +90,10 @@ def must_accept_proposals(state: ServerState, now: float) -> None:
 def next_append_entries(
     state: ServerState, peer: str, now: float, *, urgent: bool
 ) -> AppendEntries | InstallSnapshot | FetchEntries | None:
-    """The message that is due to `peer`: entries, else a newer commit index, else a heartbeat.
+    """Return the message that is due to `peer`, or None.
+
+    New entries go first, then a newer commit index, then a heartbeat. The result is a snapshot offer if the peer needs
+    a snapshot, and FetchEntries if the entries must first be read from disk.
 
     With `urgent`, the message carries no entries.
     """
@@ -115,7 +123,9 @@ def next_append_entries(
 
 
 def entries_due_at(state: ServerState, progress: Progress, last_index: int) -> float:
-    """When the entries up to `last_index` are due to a follower, or inf if it has them all or its window is full.
+    """Return the time at which the entries up to `last_index` should be sent to a follower.
+
+    The result is inf if it has been sent them all, or if its window is full.
 
     A message and its sync cost far more than an additional entry. A small batch therefore waits up to batch_delay for
     more entries, if the follower is busy with a small message or a majority is committing without that follower.
@@ -135,7 +145,7 @@ def _has_room(state: ServerState, progress: Progress) -> bool:
 
 
 def heartbeat_deadline(state: ServerState, peer: str) -> float:
-    """When next_append_entries() has a message without further input."""
+    """Return the time at which next_append_entries() will have a message for `peer` without further input."""
     progress = state.progress.get(peer)
     if progress is None:
         return inf
@@ -194,8 +204,11 @@ def _build(
 
 
 def on_append_entries_response(state: ServerState, message: AppendEntriesResponse, now: float) -> None:
-    """§5.3: "If successful: update nextIndex and matchIndex for follower. If AppendEntries fails because of log
-    inconsistency: decrement nextIndex and retry" — by the follower's hint instead of by one."""
+    """Update the follower's progress from its response, and advance the commit index if possible.
+
+    §5.3: "If successful: update nextIndex and matchIndex for follower. If AppendEntries fails because of log
+    inconsistency: decrement nextIndex and retry" — by the follower's hint instead of by one.
+    """
     progress = heartbeats.process_response(state, message, now)
     if progress is None:
         return
@@ -221,7 +234,10 @@ def on_append_entries_response(state: ServerState, message: AppendEntriesRespons
 
 
 def receive_append_entries(state: ServerState, message: AppendEntries, now: float) -> None:
-    """Figure 2, "AppendEntries RPC: Receiver implementation"."""
+    """Store a leader's entries and acknowledge them, or refuse them.
+
+    This is Figure 2, "AppendEntries RPC: Receiver implementation".
+    """
     # 1. "Reply false if term < currentTerm (§5.1)"
     if heartbeats.is_for_another_incarnation(state, message) or message.term < state.current_term:
         _refuse(state, message)
@@ -253,7 +269,10 @@ def receive_append_entries(state: ServerState, message: AppendEntries, now: floa
 
 
 def _store(state: ServerState, entries: EntryBatch, message: AppendEntries, now: float) -> None:
-    """Entries that were compacted here are committed, so they match (Leader Completeness)."""
+    """Append the entries that this log lacks, after removing any that conflict with them.
+
+    Entries that were compacted here are committed, so they match (Leader Completeness).
+    """
     log = state.log
     newest_configuration = log.configurations[-1:]
     if entries.first_index <= log.last_index:

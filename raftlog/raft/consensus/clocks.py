@@ -35,7 +35,7 @@ def set_wall_clock(state: ServerState, wall: int, now: float) -> None:
 
 
 def own_clock(state: ServerState) -> int:
-    """This server's wall clock time for an outgoing message, or 0 if the host has not set the clock."""
+    """Return this server's wall clock time for an outgoing message, or 0 if the host has not set the clock."""
     return time_at(state.wall_offset, state.latest_now)
 
 
@@ -69,7 +69,7 @@ def learn_clock(clocks: dict[str, PeerClock], peer: str, clock: int, asked_at: f
 
 
 def majority_time(state: ServerState, now: float) -> int:
-    """The latest time that each of a majority of the voters' clocks has reached; 0 if too few are known."""
+    """Return the latest time that each of a majority of the voters' clocks has reached; 0 if too few are known."""
     offsets = {peer: each.least for peer, each in state.as_leader.clocks.items()}
     offsets[state.node_id] = state.wall_offset
     elapsed = round(now * SECOND)
@@ -77,7 +77,7 @@ def majority_time(state: ServerState, now: float) -> int:
 
 
 def check_clocks(state: ServerState, now: float) -> None:
-    """After a new clock reading, find the clocks that are far from the median of the voters' clocks."""
+    """Report the clocks that are far from the median of the voters' clocks. Call this after each new clock reading."""
     leadership = state.as_leader
     clocks = leadership.clocks | {state.node_id: PeerClock(state.wall_offset, state.wall_offset)}
     voters = state.configuration.all_voters

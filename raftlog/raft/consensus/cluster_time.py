@@ -11,7 +11,10 @@ from raftlog.raft.consensus.server_state import ServerState
 
 
 def of_leader(state: ServerState, now: float) -> int:
-    """Log time, or the majority's time if that is later, because a delay must not shrink when log time catches up."""
+    """Return the leader's estimate of the cluster's present time.
+
+    That is log time, or the majority's time if it is later, because a delay must not shrink when log time catches up.
+    """
     majority_time = clocks.majority_time(state, now)
     return max(log_time.steered_towards(state, majority_time, now), majority_time)
 

@@ -8,7 +8,7 @@ from raftlog.raft.consensus.server_state import ServerState
 
 
 def acknowledge_match(state: ServerState, peer: str, match_index: int, now: float) -> bool:
-    """Record that a follower has stored the log up to `match_index`. Returns whether that is new information.
+    """Record that a follower has stored the log up to `match_index`. Return whether that is new information.
 
     Raises ProtocolViolation, which the caller logs with the remedy.
     """
@@ -32,7 +32,9 @@ def acknowledge_match(state: ServerState, peer: str, match_index: int, now: floa
 
 
 def advance_commit_index(state: ServerState, now: float) -> None:
-    """Figure 2, leaders: "If there exists an N such that N > commitIndex, a majority of matchIndex[i] ≥ N, and
+    """Commit the entries that a majority has stored, if the last of them is from this leader's term.
+
+    Figure 2, leaders: "If there exists an N such that N > commitIndex, a majority of matchIndex[i] ≥ N, and
     log[N].term == currentTerm: set commitIndex = N (§5.3, §5.4)".
 
     Every holder of a read lease must have the entry too.

@@ -82,12 +82,12 @@ class Configuration(msgspec.Struct, array_like=True, frozen=True):
 
     @property
     def permanent_part(self) -> Configuration:
-        """What an operator sees and changes. It lacks the temporary learners, and how it came about."""
+        """The configuration as an operator sees and changes it: without temporary learners or details of its origin."""
         origin = {"recovered_from": "", "shared_index": 0, "is_adopted": False, "changed_by": ""}
         return msgspec.structs.replace(self, temporary_learners={}, changed_at=0, transfer_to="", **origin)
 
     def find(self, node_id: str) -> Server | None:
-        """The permanent member or temporary learner with this ID, or None."""
+        """Return the permanent member or temporary learner with this ID, or None."""
         return self.servers.get(node_id) or self.temporary_learners.get(node_id)
 
     def is_voter(self, node_id: str) -> bool:
@@ -100,12 +100,12 @@ class Configuration(msgspec.Struct, array_like=True, frozen=True):
     # Targets of the changes that operators ask for
 
     def with_server(self, node_id: str, server: Server, *, voter: bool) -> Configuration:
-        """A copy with `node_id` added or changed, as a voter or a learner."""
+        """Return a copy with `node_id` added or changed, as a voter or a learner."""
         voters = {*self.voters, node_id} if voter else set(self.voters) - {node_id}
         return self.with_members({**self.servers, node_id: server}, voters)
 
     def without(self, node_id: str) -> Configuration:
-        """A copy without `node_id`. Raises KeyError if it is not a member."""
+        """Return a copy without `node_id`. Raises KeyError if it is not a member."""
         servers = dict(self.servers)
         del servers[node_id]
         return self.with_members(servers, set(self.voters) - {node_id})
@@ -113,7 +113,10 @@ class Configuration(msgspec.Struct, array_like=True, frozen=True):
     def with_members(
         self, servers: dict[str, Server], voters: Collection[str], outgoing: tuple[str, ...] = ()
     ) -> Configuration:
-        """Another configuration of this cluster, without a goal. The servers that do not vote are learners."""
+        """Return a configuration of this cluster with these members, and with no change under way.
+
+        The servers that do not vote are learners.
+        """
         learners = tuple(sorted(servers.keys() - {*voters, *outgoing}))
         return Configuration(self.cluster_id, servers, tuple(sorted(voters)), outgoing, learners)
 
@@ -147,12 +150,12 @@ def _invalid(fault: str) -> InvalidEntry:
 
 
 def encode_configuration(configuration: Configuration) -> bytes:
-    """The payload of a CONFIGURATION entry."""
+    """Return the payload of a CONFIGURATION entry."""
     return bytes([CONFIGURATION]) + msgspec.msgpack.encode(configuration)
 
 
 def decode_configuration(payload: bytes) -> Configuration:
-    """Raises InvalidEntry if the payload is not a valid configuration."""
+    """Decode the payload of a CONFIGURATION entry. Raises InvalidEntry if the payload is not a valid configuration."""
     if payload[:1] != bytes([CONFIGURATION]):
         raise _invalid(f"kind {payload[:1].hex()} is not a configuration")
     try:
@@ -164,14 +167,17 @@ def decode_configuration(payload: bytes) -> Configuration:
 
 
 def configuration_as_data(configuration: Configuration) -> dict[str, Any]:
-    """The permanent part as plain data, for status and for the target of a change."""
+    """Return the permanent part as plain data, for status and for the target of a change."""
     data: dict[str, Any] = {name: list(getattr(configuration, name)) for name in _MEMBER_LISTS}
     servers = {node_id: msgspec.structs.asdict(server) for node_id, server in configuration.servers.items()}
     return data | {"cluster_id": configuration.cluster_id, "servers": servers}
 
 
 def configuration_from_data(data: Mapping[str, Any]) -> Configuration:
-    """The inverse of configuration_as_data(). Raises InvalidEntry if `data` is not a valid configuration."""
+    """Build a configuration from the result of configuration_as_data().
+
+    Raises InvalidEntry if `data` is not a valid configuration.
+    """
     try:
         servers = {node_id: Server(**server) for node_id, server in data["servers"].items()}
         lists: dict[str, Any] = {name: tuple(map(str, data[name])) for name in _MEMBER_LISTS}

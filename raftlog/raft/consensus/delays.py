@@ -18,7 +18,7 @@ DELAYS_PER_TIMEOUT: Final = 2  # any other delay may occur on both servers
 
 
 def observe(state: ServerState, cause: Cause, seconds: float, now: float) -> None:
-    """Something has taken `seconds`, or has taken that long so far."""
+    """Extend the timeouts if a delay of `seconds` is longer than is tolerated. The delay may still be going on."""
     if seconds <= state.settings.tolerated_delay:
         return
     _extend(state, cause, seconds * (SYNCS_PER_TIMEOUT if cause is Cause.SLOW_DISK else DELAYS_PER_TIMEOUT), now)
@@ -30,7 +30,7 @@ def observe(state: ServerState, cause: Cause, seconds: float, now: float) -> Non
 
 
 def observe_blocking_sync(state: ServerState, seconds: float, now: float) -> None:
-    """A sync inside the monitor has taken `seconds`, during which this server has handled no message.
+    """Record that a sync inside the monitor has taken `seconds`, during which this server has handled no message.
 
     That time does not count towards its election deadline, unless a vote has extended it. Servers whose disks are
     equally slow would otherwise all stand for election at the moment when they have saved the same term.
@@ -41,18 +41,24 @@ def observe_blocking_sync(state: ServerState, seconds: float, now: float) -> Non
 
 
 def back_off(state: ServerState, now: float) -> None:
-    """This server's election or leadership has timed out, so double the election timeout."""
+    """Double the election timeout, because this server's election or leadership has timed out."""
     _extend(state, Cause.SILENCE, _doubled(state, state.extension, now), now)
 
 
 def forget_own_pause(state: ServerState) -> None:
-    """This leader has been replaced during its pause, so the others were not paused, and it need not wait for them."""
+    """Drop the timeout extension that this leader's own pause has caused.
+
+    The leader was replaced during its pause, so the other servers were not paused, and it need not wait for them.
+    """
     if state.extension.cause is Cause.PAUSE and not state.as_leader.transfer_to:
         state.extension, state.heartbeat_extension = Extension(), Extension()
 
 
 def forget_slow_disk(state: ServerState, now: float) -> None:
-    """This server's vote is saved. If that was quick, its disk has recovered and must not prolong the election."""
+    """Drop the timeout extension for a slow disk if this server's vote has just been saved quickly.
+
+    The disk has then recovered, and must not prolong the election.
+    """
     if state.extension.for_slow_disks(now) and state.slow_sync_at < state.voted_at:
         state.election_deadline -= election_extension(state, now)
         state.extension = Extension()
@@ -71,12 +77,16 @@ def _extend(state: ServerState, cause: Cause, seconds: float, now: float) -> Non
 
 
 def _doubled(state: ServerState, extension: Extension, now: float) -> float:
-    """The extension with which the timeout is twice as long as with this one."""
+    """Return the extension that makes the election timeout twice as long as it is with `extension`."""
     return state.settings.election_timeout + 2 * extension.at(now)
 
 
 def receive_sync_notice(state: ServerState, message: SyncNotice, now: float) -> None:
-    """A peer cannot answer yet. That extends this server's own timeouts only while it is waiting for a majority."""
+    """Handle a peer's notice that it cannot answer until its disk has finished a sync.
+
+    A leader then waits longer for that follower. This server's own timeouts are extended only while it is waiting for a
+    majority.
+    """
     if state.candidacy is not None and now - state.candidacy.began_at > state.settings.tolerated_delay:
         observe(state, Cause.SLOW_DISK, message.seconds, now)
     progress = state.progress.get(message.sender)
@@ -89,13 +99,13 @@ def receive_sync_notice(state: ServerState, message: SyncNotice, now: float) -> 
 
 
 def likely_cause(state: ServerState, now: float) -> Cause:
-    """Why this server has lost its leader, or its majority."""
+    """Return the likely reason why this server has lost its leader, or its majority."""
     if state.suspects_leader:
         return Cause.LOST_CONNECTION
     return state.extension.cause if state.extension.at(now) else Cause.SILENCE
 
 
 def record_election(state: ServerState, now: float) -> None:
-    """This server enters a new term for an election that no leader has requested."""
+    """Record the time and likely cause of an election that no leader has requested, as this server enters its term."""
     if not state.log.is_empty:
         state.elections.append((now, likely_cause(state, now)))

@@ -90,7 +90,7 @@ def is_scheduled(payload: bytes) -> bool:
 
 
 def proposal_key(session: bytes, sequence: int) -> bytes:
-    """The 24 bytes at `payload[KEY]`."""
+    """Return the 24 bytes at `payload[KEY]`."""
     return session + sequence.to_bytes(8, "big")
 
 
@@ -160,7 +160,7 @@ class EntryBatch(msgspec.Struct, array_like=True, frozen=True):
         raise IndexError(f"index {index} is not in entries {self.first_index}-{self.last_index}: a bug in raftlog")
 
     def slice(self, first_index: int, last_index: int) -> EntryBatch:
-        """Entries `first_index` to `last_index`, inclusive, cut to what this batch holds."""
+        """Return the entries from `first_index` to `last_index`, inclusive, as far as this batch holds them."""
         start = max(first_index, self.first_index) - self.first_index
         stop = min(last_index - self.first_index + 1, len(self.payloads))
         if start == 0 and stop == len(self.payloads):

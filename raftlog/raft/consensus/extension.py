@@ -24,21 +24,21 @@ class Cause(enum.StrEnum):
 
 @dataclass(slots=True, eq=False)
 class Extension:
-    """Rises at once, and falls in steps."""
+    """The seconds that are added to a timeout, and their cause. The value rises at once, and falls in steps."""
 
     cause: Cause = Cause.SILENCE
     _seconds: float = 0.0
     _needed_at: float = 0.0
 
     def at(self, now: float) -> float:
-        """Return the seconds, from 0 to MAX_EXTENSION."""
+        """Return the extension in seconds at the time `now`, from 0 to MAX_EXTENSION."""
         if not self._seconds:
             return 0.0
         halvings = max(int((now - self._needed_at) / HALF_LIFE), 0)
         return self._seconds / (1 << halvings) if halvings < HALVINGS else 0.0
 
     def for_slow_disks(self, now: float) -> float:
-        """Like at(), but 0 if the cause is another."""
+        """Return the extension in seconds if a slow disk has caused it, and otherwise 0."""
         return self.at(now) if self.cause is Cause.SLOW_DISK else 0.0
 
     def require(self, seconds: float, cause: Cause, now: float) -> None:

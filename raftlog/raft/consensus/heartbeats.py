@@ -25,7 +25,10 @@ from raftlog.raft.consensus.timing import hear_leader
 
 
 def is_heartbeat_due(state: ServerState, peer: str, now: float) -> bool:
-    """Whether a follower is due a message that it must answer: by the timer, for its lease, or for a read's round."""
+    """Return whether a follower is due a message that it must answer.
+
+    The reason may be the heartbeat timer, the end of its lease, or a round that a read waits for.
+    """
     progress, leadership = state.progress[peer], state.as_leader
     if now >= progress.last_sent_at + state.settings.heartbeat_interval:
         return True
@@ -35,7 +38,9 @@ def is_heartbeat_due(state: ServerState, peer: str, now: float) -> bool:
 
 
 def commit_notice_deadline(state: ServerState, progress: Progress) -> float:
-    """When to send a newer commit_index to a follower that has every entry; inf if the follower knows the newest.
+    """Return the time at which to send a newer commit_index to a follower that has every entry.
+
+    The result is inf if the follower knows the newest.
 
     The notice is due immediately if callers on the follower are waiting for the index. Otherwise the notice waits for
     commit_delay, because new entries may carry the index along. The delay starts at the commit instead of at the last
@@ -59,14 +64,14 @@ def join_round(state: ServerState, progress: Progress, now: float) -> None:
 
 
 def member(state: ServerState, peer: str) -> Server:
-    """A server that this leader sends the log to."""
+    """Return the Server record of a peer that this leader sends the log to, even if that peer is leaving."""
     return state.configuration.find(peer) or state.as_leader.leaving[peer]
 
 
 def process_response(state: ServerState, message: HeartbeatResponse, now: float) -> Progress | None:
     """Act on the fields that all responses share. This may end the term, count a lease promise or confirm reads.
 
-    Returns the sender's Progress, or None if the caller must ignore the rest of the response.
+    Return the sender's Progress, or None if the caller must ignore the rest of the response.
     """
     if not has_recorded_incarnation(state, message.sender, message.incarnation):
         return None
@@ -110,7 +115,10 @@ def _count_acknowledgement(state: ServerState, progress: Progress, message: Hear
 
 
 def is_for_another_incarnation(state: ServerState, message: Heartbeat) -> bool:
-    """Whether the message is meant for an earlier data directory, as the response will say (rule: first election)."""
+    """Return whether the message is meant for an earlier data directory of this server (rule: first election).
+
+    The response tells the leader of the mismatch.
+    """
     if message.recipient_incarnation in ("", state.incarnation):
         return False
     if state.node_id not in state.mismatches:
@@ -140,7 +148,7 @@ def follow(state: ServerState, message: Heartbeat, now: float) -> None:
 
 
 def answered_round(state: ServerState, message: Heartbeat) -> int:
-    """The round to report in the response, or 0 if the message is from an older term.
+    """Return the round to report in the response, or 0 if the message is from an older term.
 
     The sender may have been reelected since then, which restarts the sender's round numbers.
     """

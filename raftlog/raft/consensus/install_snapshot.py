@@ -31,7 +31,7 @@ DATABASE_AHEAD = "The database is newer than the log: restore a database and a D
 
 
 def needs_snapshot(state: ServerState, peer: str, progress: Progress) -> bool:
-    """Whether the entries that `peer` needs are gone, or it is a temporary learner that has none.
+    """Return whether `peer` needs entries that were compacted, or is a temporary learner with an empty log.
 
     Such a learner starts often and must start quickly, and the log can be many times as large as the database.
     """
@@ -41,7 +41,10 @@ def needs_snapshot(state: ServerState, peer: str, progress: Progress) -> bool:
 
 
 def _index_to_offer(state: ServerState, peer: str, now: float) -> int:
-    """Temporary learners that start at about the same time are offered the same index, and so share one snapshot."""
+    """Return the index of the snapshot to offer to `peer`.
+
+    Temporary learners that start at about the same time are offered the same index, and so share one snapshot.
+    """
     if peer not in state.configuration.temporary_learners:
         return state.last_applied
     leadership = state.as_leader
@@ -52,7 +55,10 @@ def _index_to_offer(state: ServerState, peer: str, now: float) -> int:
 
 
 def next_offer(state: ServerState, peer: str, progress: Progress, now: float) -> InstallSnapshot | None:
-    """The offer that is due to `peer`: one at once, then as often as heartbeats."""
+    """Return the snapshot offer that is due to `peer`, or None.
+
+    The first offer is due at once, and it is repeated as often as heartbeats.
+    """
     is_new = progress.state is not ProgressState.SNAPSHOT or progress.snapshot_index < state.log.base.index
     if is_new:
         # Either this is the first offer, or the log was compacted past the last one, which makes any snapshot that the
@@ -104,7 +110,7 @@ def on_install_snapshot_response(state: ServerState, message: InstallSnapshotRes
 
 
 def base_at(state: ServerState, index: int) -> LogBase:
-    """The base of a log that begins after `index`.
+    """Return the base of a log that begins after `index`.
 
     The base also describes a snapshot that holds the entries up to there.
 
@@ -116,7 +122,7 @@ def base_at(state: ServerState, index: int) -> LogBase:
 
 
 def compaction_floor(state: ServerState, now: float) -> int:
-    """The highest index up to which this server's log may be compacted now. The host may keep more, never less.
+    """Return the highest index up to which this server's log may be compacted now. The host may keep more, never less.
 
     The index is at most the applied index. While a follower is making progress with pulling a snapshot or catching up
     after the snapshot, the leader keeps the entries that the follower will need. The caller must also stay within
@@ -153,7 +159,7 @@ def receive_install_snapshot(state: ServerState, message: InstallSnapshot, now: 
 
 
 def _index_to_continue_from(state: ServerState, message: InstallSnapshot) -> int | None:
-    """An entry of this log after which the leader can send entries, or None if this server needs a snapshot."""
+    """Return an entry of this log after which the leader can send entries, or None if this server needs a snapshot."""
     if state.log.matches(message.base_index, message.base_term):
         return message.base_index
     # A temporary learner has restored an older snapshot. Its last entry is committed, so the leader has it (§5.4).
@@ -185,7 +191,7 @@ def _answer(state: ServerState, message: InstallSnapshot, match_index: int) -> N
 
 
 def snapshot_wanted(state: ServerState) -> SnapshotWanted | None:
-    """The snapshot that this server needs, or None."""
+    """Return the snapshot that this server needs, or None."""
     offer = state.snapshot_offer
     if not state.lacks_database:
         return offer
@@ -207,7 +213,7 @@ def restore_snapshot(state: ServerState, base: LogBase, now: float) -> bool:
 
     No entries are applied in the meantime (lacks_database). After a crash, the server needs the same snapshot again.
 
-    Returns whether the log was kept. Raises ValueError if the snapshot is unusable because this server is the leader,
+    Return whether the log was kept. Raises ValueError if the snapshot is unusable because this server is the leader,
     is already past the snapshot, or has committed an entry with a different term at that index.
     """
     state.latest_now = now
@@ -249,7 +255,10 @@ def _refuse_useless(state: ServerState, base: LogBase) -> None:
 
 
 def need_snapshot(state: ServerState, index: int) -> None:
-    """This server's database cannot apply entry `index` as the others did, so it needs a snapshot with it."""
+    """Record that this server needs a snapshot that includes entry `index`, and step down if it leads.
+
+    Its database cannot apply that entry as the other servers did.
+    """
     state.last_applied = min(state.last_applied, index - 1)
     state.installing_index = index
     primary.note_visible(state, 0, 0)

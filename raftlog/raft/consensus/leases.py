@@ -31,18 +31,25 @@ CLOCK_DRIFT: Final = 0.1
 
 
 def promised_hold(state: ServerState) -> float:
-    """The seconds that an answer to the leader promises, from the arrival of its message. hold_votes() keeps them."""
+    """Return the seconds for which a response to the leader promises not to vote for another server.
+
+    The time counts from the arrival of the leader's message. hold_votes() keeps the promise.
+    """
     return state.settings.vote_hold if state.settings.read_lease else 0.0
 
 
 def hold_votes(state: ServerState, at: float) -> None:
-    """A message of the leader arrived at `at`, or the server started then and may have promised something before."""
+    """Refuse votes for `vote_hold` seconds from `at`, if read leases are enabled.
+
+    `at` is when a message of the leader arrived, or when this server started, because it may have made a promise
+    before.
+    """
     if state.settings.read_lease:
         state.votes_held_until = max(state.votes_held_until, at + state.settings.vote_hold)
 
 
 def may_have_promised(state: ServerState) -> bool:
-    """Whether this server may have made a promise, or granted a lease, to another server before it restarted.
+    """Return whether this server may have made a promise, or granted a lease, to another server before it restarted.
 
     There was no promise if this server is the only member and its last vote was for itself, because then no other
     server can have led since this one did. The log alone does not prove this, since the disk may have lost an entry
@@ -59,7 +66,7 @@ def may_have_promised(state: ServerState) -> bool:
 
 
 def holds_votes(state: ServerState, now: float) -> bool:
-    """Whether this server refuses its vote to everybody except a server that the leader asked to take over."""
+    """Return whether this server refuses its vote to everybody except a server that the leader asked to take over."""
     return now < state.votes_held_until
 
 
@@ -67,7 +74,7 @@ def holds_votes(state: ServerState, now: float) -> bool:
 
 
 def count_promise(state: ServerState, progress: Progress, round_: int, seconds: float) -> None:
-    """A follower answered round `round_`, and promises to hold its votes for `seconds`."""
+    """Record a follower's promise, in its response to round `round_`, not to vote for others for `seconds`."""
     if (began_at := state.as_leader.rounds.get(round_)) is not None:
         progress.lease_until = max(progress.lease_until, began_at + seconds * (1 - CLOCK_DRIFT))
 
@@ -78,7 +85,10 @@ def end_lease(state: ServerState) -> None:
 
 
 def lease_end(state: ServerState) -> float:
-    """Until when no other server can lead, or -inf. Meanwhile this one knows all that was committed before."""
+    """Return the time until which no other server can lead, or -inf if this server has no leader's lease.
+
+    Until then, this server knows of everything that has been committed.
+    """
     leadership = state.leadership
     if state.role is not Role.LEADER or leadership is None or not state.settings.read_lease:
         return -inf

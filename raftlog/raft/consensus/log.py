@@ -132,7 +132,7 @@ class RaftLog:
 
     @property
     def is_empty(self) -> bool:
-        """Whether it never had an entry: a log with a base is not empty."""
+        """Whether the log has never had an entry. A log with a base is not empty."""
         return self.last_index == 0
 
     @property
@@ -154,7 +154,10 @@ class RaftLog:
         return [TermRun(first, term) for first, term in self._terms]
 
     def term_at(self, index: int) -> int:
-        """Term of the entry at `index`, the base included. Raises IndexError beyond the log, and below its base."""
+        """Return the term of the entry at `index`, the base included.
+
+        Raises IndexError beyond the log, and below its base.
+        """
         if not self.base.index <= index <= self.last_index:
             raise IndexError(f"index {index} is not in the log, which holds {self.first_index}-{self.last_index}")
         if index > self.base.index:
@@ -164,7 +167,7 @@ class RaftLog:
         return self.base.term
 
     def matches(self, index: int, term: int) -> bool:
-        """Whether the log has an entry with `term` at `index`.
+        """Return whether the log has an entry with `term` at `index`.
 
         This is always true below the base, because those entries are committed and every leader has them (Leader
         Completeness, §5.4).
@@ -172,7 +175,7 @@ class RaftLog:
         return index < self.base.index or (index <= self.last_index and self.term_at(index) == term)
 
     def base_at(self, index: int) -> LogBase:
-        """The base of a log, or of a snapshot, that begins after `index`: base.index <= index <= last_index.
+        """Return the base of a log, or of a snapshot, that begins after `index`: base.index <= index <= last_index.
 
         If the entry at `index` is no longer in memory, a later entry's log time is used, since log time may jump ahead
         but must not decrease. Raises IndexError.
@@ -189,22 +192,22 @@ class RaftLog:
         return self.configurations[position] if position >= 0 else (0, Configuration())
 
     def is_up_to_date(self, last_log_index: int, last_log_term: int) -> bool:
-        """§5.4.1: whether a log with this end is at least as up-to-date as this one."""
+        """Return whether a log that ends with this index and term is at least as up-to-date as this one (§5.4.1)."""
         return (last_log_term, last_log_index) >= (self.last_term, self.last_index)
 
     def first_index_of_term_at(self, index: int) -> int:
-        """First index, of those held and the base, that shares the term of the entry at `index`."""
+        """Return the first index that has the same term as the entry at `index`. The base counts as an entry."""
         is_of_base = self.term_at(index) == self.base.term
         return self.base.index if is_of_base else self._terms[_row_at(self._terms, index)][0]
 
     def last_index_of_term(self, term: int) -> int:
-        """Last index of the entries of `term`, the base included; 0 if there are none."""
+        """Return the last index of the entries of `term`, the base included; 0 if there are none."""
         later = bisect_right(self._terms, term, key=itemgetter(1))
         index = self._terms[later][0] - 1 if later < len(self._terms) else self.last_index
         return index if index >= self.base.index and self.term_at(index) == term else 0
 
     def conflict_with(self, batch: EntryBatch) -> int:
-        """The first index at which this log's term differs from `batch`'s, or last_index + 1 if they agree.
+        """Return the first index at which this log's term differs from `batch`'s, or last_index + 1 if they agree.
 
         The batch begins at most at last_index + 1. Its entries up to the base are committed, so they agree.
         """
@@ -219,9 +222,9 @@ class RaftLog:
         return self.last_index + 1
 
     def slice(self, first_index: int, last_index: int, max_bytes: int) -> EntryBatch | None:
-        """Entries from `first_index` to at most `last_index`: at most `max_bytes`, but at least one entry.
+        """Return the entries from `first_index` to at most `last_index`: at most `max_bytes`, but at least one entry.
 
-        Returns None if the first is not in memory (read it from disk). Raises IndexError beyond the log.
+        Return None if the first is not in memory (read it from disk). Raises IndexError beyond the log.
         """
         if first_index > self.last_index:
             raise IndexError(f"index {first_index} is not in the log, which ends at {self.last_index}")
@@ -243,7 +246,10 @@ class RaftLog:
         return EntryBatch(first_index, runs[::-1], self._payloads[start:stop])
 
     def _fitting(self, start: int, stop: int, max_bytes: int) -> int:
-        """End (exclusive) of the payloads from `start` that fit into max_bytes, at least one."""
+        """Return the end (exclusive) of the payloads from `start` that fit into `max_bytes`.
+
+        At least one is included.
+        """
         left = max_bytes
         for position in range(start, stop, _PIECE):
             piece = self._payloads[position : min(position + _PIECE, stop)]
@@ -256,13 +262,16 @@ class RaftLog:
     # Changes
 
     def append_new(self, term: int, payloads: Sequence[bytes], log_time: int) -> int:
-        """A leader appends (§5.3); `log_time` is raised to that of the last entry. Returns the payloads' bytes."""
+        """Append a leader's new entries (§5.3), and return the size of their payloads in bytes.
+
+        `log_time` is raised to that of the last entry if it is lower.
+        """
         if payloads[0] != TIME_SET_BACK_PAYLOAD:  # only this entry may go back
             log_time = max(log_time, self.last_log_time)
         return self.append(EntryBatch(self.last_index + 1, [Run(len(payloads), term, log_time)], list(payloads)))
 
     def append(self, batch: EntryBatch) -> int:
-        """Append entries that begin at last_index + 1. Returns the payloads' bytes."""
+        """Append entries that begin at last_index + 1, and return the size of their payloads in bytes."""
         if batch.first_index != self.last_index + 1:
             raise ValueError(f"entries from {batch.first_index} cannot follow a log that ends at {self.last_index}")
         index, payloads = batch.first_index, batch.payloads
@@ -337,7 +346,7 @@ class RaftLog:
         self._drop(0, len(self._payloads))
 
     def _evict(self) -> None:
-        """If the window is full, drop the oldest stable payloads until it is well below its limits."""
+        """Drop the oldest stable payloads from a full window, until the window is well below its limits."""
         if self.window_bytes <= self.max_window_bytes and len(self._runs) <= MAX_WINDOW_RUNS:
             return
         stable = max(self.stable_index - self.window_first + 1, 0)
@@ -378,7 +387,7 @@ class RaftLog:
         return UnstableEntries(self.generation, truncate_from, entries, reset_to)
 
     def stable_to(self, index: int, term: int) -> bool:
-        """The disk has the log up to `index`, where the entry has `term`. Returns whether stable_index rose.
+        """Record that the disk has the log up to `index`, where the entry has `term`. Return whether stable_index rose.
 
         Ignored if the entry there has another term by now, or was truncated since it was taken.
         """
@@ -395,7 +404,7 @@ class RaftLog:
 
 
 def _row_at(rows: Sequence[tuple[Any, ...]], index: int) -> int:
-    """Position of the last row that begins at `index` or before; -1 if there is none."""
+    """Return the position of the last row that begins at `index` or before; -1 if there is none."""
     return bisect_right(rows, index, key=itemgetter(0)) - 1
 
 

@@ -26,7 +26,10 @@ MAX_BRAKING: Final = 0.5
 
 
 def next_log_time(state: ServerState, now: float) -> int:
-    """The log time for entries that this leader appends now, never below that of the last entry. Raises NotLeader."""
+    """Return the log time for entries that this leader appends now, never below that of the last entry.
+
+    Raises NotLeader.
+    """
     leadership = state.must_lead()
     leadership.log_time = steered_towards(state, clocks.majority_time(state, now), now)
     leadership.log_time_at = now
@@ -48,9 +51,9 @@ def steered_towards(state: ServerState, majority_time: int, now: float) -> int:
 
 
 def set_back(state: ServerState, now: float) -> int:
-    """As the leader, set log time back to the majority's time if it is far ahead, by an entry.
+    """Append an entry that sets log time back to the majority's time, if log time is far ahead of it.
 
-    Returns by how many microseconds log time went back; 0 if no change was needed. Raises NotLeader, NotProposed.
+    Return by how many microseconds log time went back; 0 if no change was needed. Raises NotLeader, NotProposed.
     """
     state.latest_now = now
     leadership = state.must_lead()
@@ -70,14 +73,17 @@ def set_back(state: ServerState, now: float) -> int:
 
 
 def ahead_by(state: ServerState, now: float) -> int:
-    """How far the newest entry's time is ahead of the majority's; 0 if it is not far, or on a follower."""
+    """Return the microseconds by which the newest entry's time is ahead of the majority's time.
+
+    The result is 0 if it is not far ahead, and on a follower.
+    """
     majority_time = clocks.majority_time(state, now) if state.leadership is not None else 0
     ahead = state.log.last_log_time - majority_time
     return ahead if majority_time and ahead > clocks.MAX_CLOCK_ERROR else 0
 
 
 def is_late(state: ServerState, now: float) -> bool:
-    """Whether log time is so far behind the majority's that only a new leader can correct it."""
+    """Return whether log time is so far behind the majority's that only a new leader can correct it."""
     leadership = state.leadership
     if leadership is None or not leadership.log_time:
         return False
@@ -87,7 +93,7 @@ def is_late(state: ServerState, now: float) -> bool:
 
 
 def new_term_deadline(state: ServerState) -> float:
-    """When a single voter needs a tick() to step down because its log time is late, or inf."""
+    """Return the time at which a single voter needs a tick() to step down because its log time is late, or inf."""
     is_due = _is_only_voter(state) and is_late(state, state.latest_now) and may_lead(state)
     return state.latest_now if is_due else inf
 

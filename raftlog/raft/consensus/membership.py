@@ -39,7 +39,7 @@ class ConcurrentChange(ConfigurationChangeRefused):
 
 
 def change_configuration(state: ServerState, target: Configuration, based_on: int, now: float) -> EntryId:
-    """As the leader, start changing the members to the ones of `target`. Returns the ID of the change's first entry.
+    """Start changing the members to those of `target`, and return the ID of the change's first entry.
 
     Args:
         target: A configuration of this cluster that is not joint and has no goal. New servers need an incarnation.
@@ -67,12 +67,15 @@ def change_configuration(state: ServerState, target: Configuration, based_on: in
 
 
 def _postpone_temporary_learners(state: ServerState, now: float) -> None:
-    """An uncommitted batch makes the leader refuse a change. The next batch must not overtake the operator's retry."""
+    """Delay the next batch of temporary learners, so that it does not overtake an operator's change.
+
+    The leader refuses a change while a batch is uncommitted, and the operator's retry must not meet another batch.
+    """
     state.as_leader.next_batch_at = now + 2 * state.election_timeout
 
 
 def _is_current(state: ServerState, index: int) -> bool:
-    """Whether there is a configuration at `index`, and only temporary learners have joined or left since."""
+    """Return whether there is a configuration at `index`, and only temporary learners have joined or left since."""
     current = state.configuration.permanent_part
     for at, configuration in reversed(state.log.configurations):
         if configuration.permanent_part != current:
@@ -124,7 +127,7 @@ def _refusal_of_servers(current: Configuration, target: Configuration) -> str:
 
 
 def can_append(state: ServerState) -> bool:
-    """Whether another configuration entry may follow: the newest one and an entry of this term are committed.
+    """Return whether another configuration entry may follow: the newest one and an entry of this term are committed.
 
     The dissertation's single-server changes had a bug (raft-dev, 10 July 2015): they lacked the second condition.
     """
@@ -133,14 +136,14 @@ def can_append(state: ServerState) -> bool:
 
 
 def _with_learners(current: Configuration, target: Configuration) -> Configuration:
-    """Cold plus every server of the target, with the future voters as learners."""
+    """Return Cold plus every server of the target, with the future voters as learners."""
     step = current.with_members(current.servers | target.servers, current.voters)
     members, newcomers = tuple(sorted(target.servers)), tuple(sorted(set(target.voters) - set(current.servers)))
     return msgspec.structs.replace(step, goal_voters=target.voters, goal_members=members, newcomers=newcomers)
 
 
 def _joint(current: Configuration, target: Configuration) -> Configuration:
-    """Cold,new (§6). Servers that leave stay in the configuration until Cnew."""
+    """Return the joint configuration Cold,new (§6). Servers that leave stay in the configuration until Cnew."""
     step = current.with_members(current.servers | target.servers, target.voters, outgoing=current.voters)
     return msgspec.structs.replace(step, goal_voters=target.voters, goal_members=tuple(sorted(target.servers)))
 
@@ -155,7 +158,7 @@ def _append(
 
 
 def request_transfer(state: ServerState, to: str, now: float, asked_by: str) -> None:
-    """Like transfer_leadership(), but for a person, whose request the history of the members shows."""
+    """Transfer leadership at an operator's request, and record the request in the membership history if possible."""
     transfer_leadership(state, to, now, f"asked for by {asked_by}" if asked_by else "")
     if can_append(state):
         _append(state, state.configuration.permanent_part, now, asked_by, transfer_to=to)
@@ -192,7 +195,7 @@ def advance(state: ServerState, now: float) -> None:
 
 
 def _may_advance(state: ServerState) -> bool:
-    """Whether a change is in progress and its next step is not blocked by an uncommitted entry or a transfer."""
+    """Return whether a change is in progress and its next step is not blocked by an uncommitted entry or a transfer."""
     return bool(state.configuration.goal_voters) and can_append(state) and not state.as_leader.transfer_to
 
 
@@ -214,7 +217,9 @@ def _promote_or_abandon(state: ServerState, goal: Configuration, now: float) -> 
 
 
 def _is_caught_up(state: ServerState, progress: Progress, now: float) -> bool:
-    """Whether a learner may become a voter, by the rounds of dissertation §4.2.1.
+    """Return whether a learner may become a voter, by the rounds of dissertation §4.2.1.
+
+    Begin its next round if the last one has ended.
 
     "Replication of entries to the new server is split into rounds". The learner may "if the last round lasts less than
     an election timeout".
@@ -253,7 +258,10 @@ def _abandon(state: ServerState, reason: str, now: float, asked_by: str = "") ->
 
 
 def change_deadline(state: ServerState) -> float:
-    """When the leader abandons a change unless a server makes progress, or inf if the leader is not waiting for one."""
+    """Return the time at which the leader abandons a change unless a joining server makes progress.
+
+    The result is inf if the leader is not waiting for one.
+    """
     configuration = state.configuration
     if configuration.is_joint or not _may_advance(state):
         return inf  # advance() comes with answers, and with the tick that gives a transfer up
@@ -297,7 +305,7 @@ def _write_addresses(state: ServerState, now: float) -> None:
 
 
 def after_response(state: ServerState, peer: str, now: float) -> None:
-    """After a follower's response, advance a membership change or stop replicating to a removed server."""
+    """Advance a membership change, or stop replicating to a removed server, after a follower's response."""
     if not state.configuration.find(peer):
         drop_removed_peer(state, peer, now)
     if state.configuration.goal_voters:
@@ -309,7 +317,7 @@ def after_response(state: ServerState, peer: str, now: float) -> None:
 def drop_removed_peer(state: ServerState, peer: str, now: float) -> bool:
     """Stop replicating to the removed `peer` once that peer knows of its removal or time runs out.
 
-    Returns whether replication has stopped.
+    Return whether replication has stopped.
     """
     leadership, progress = state.as_leader, state.progress[peer]
     knows = min(progress.match_index, progress.sent_commit) >= state.configuration_index
@@ -321,7 +329,7 @@ def drop_removed_peer(state: ServerState, peer: str, now: float) -> bool:
 
 
 def last_index_for(state: ServerState, peer: str) -> int:
-    """The last entry that may be sent to `peer`.
+    """Return the last entry that may be sent to `peer`.
 
     A server that loses its vote gets that entry once it is committed.
 
@@ -335,7 +343,7 @@ def last_index_for(state: ServerState, peer: str) -> int:
 
 
 def knows(state: ServerState, node_id: str, now: float) -> bool:
-    """Whether this server accepts messages from `node_id`, which has proved that it belongs to this cluster.
+    """Return whether this server accepts messages from `node_id`, which has proved that it belongs to this cluster.
 
     1. An empty first member accepts them only from the other first members, as long as the empty member cannot be in a
        cluster's log. If that member has a term, it may have voted for a leader that formed a cluster, and if its
@@ -359,7 +367,7 @@ def knows(state: ServerState, node_id: str, now: float) -> bool:
 
 
 def sends_to(state: ServerState, node_id: str) -> bool:
-    """Whether this server has, or may soon have, a message for `node_id`. Temporary learners exchange none."""
+    """Return whether this server has, or may soon have, a message for `node_id`. Temporary learners exchange none."""
     if node_id in state.configuration.temporary_learners:
         return not state.is_temporary
     return node_id in state.configuration.servers or node_id in state.progress

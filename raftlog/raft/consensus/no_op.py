@@ -16,7 +16,7 @@ class Stamp(msgspec.Struct, array_like=True, frozen=True):
 
 
 def display_time(state: ServerState, now: float) -> int:
-    """The leader's present time, or 0 if its clock is not set."""
+    """Return the leader's present time, or 0 if its clock is not set."""
     is_formed = bool(state.configuration.cluster_id)
     return (
         cluster_time.of_leader(state, now)
@@ -26,12 +26,12 @@ def display_time(state: ServerState, now: float) -> int:
 
 
 def append_no_op(state: ServerState, now: float) -> int:
-    """As the leader, append a no-op, and return its index."""
+    """Append a no-op to the leader's log, and return its index."""
     time = display_time(state, now)
     stamp = msgspec.msgpack.encode(Stamp(time, state.node_id)) if time else b""
     return state.append_own([NO_OP_PAYLOAD + stamp])
 
 
 def stamp_of(payload: bytes) -> Stamp:
-    """Raises msgspec.DecodeError."""
+    """Decode the time and the leader's name from a no-op's payload. Raises msgspec.DecodeError."""
     return msgspec.msgpack.decode(payload[1:], type=Stamp) if payload[1:] else Stamp()

@@ -14,14 +14,19 @@ from raftlog.raft.consensus.server_state import ServerState
 
 
 def note_visible(state: ServerState, index: int, epoch: int) -> None:
-    """The database shows the rows up to `index`. As of that entry, this server is the primary of `epoch`, or 0."""
+    """Record that the database shows the rows up to `index`.
+
+    As of that entry, this server is the primary of `epoch`, or is not the primary if `epoch` is 0.
+    """
     if state.leadership is not None and epoch != state.primary_epoch:
         state.leadership.unlimited_index = state.commit_index
     state.primary_epoch, state.noted_visible_index = epoch, index
 
 
 def leader_epoch(state: ServerState) -> int:
-    """The epoch in which the leader is the primary and has everything that any host has seen or acknowledged, or 0.
+    """Return the epoch in which the leader is PostgreSQL's primary and is up to date, or 0.
+
+    Up to date means that it has everything that any host has seen or acknowledged.
 
     Once a leader has stated an epoch, the statement stays true while that leader leads and the epoch's gate is open.
     """
@@ -33,12 +38,14 @@ def leader_epoch(state: ServerState) -> int:
 
 
 def applicable_index(state: ServerState) -> int:
-    """The last entry that this server may apply, once the entry is durable here."""
+    """Return the last entry that this server may apply, once the entry is durable here."""
     return min(state.commit_index, state.apply_limit or state.commit_index)
 
 
 def learn_limit(state: ServerState, limit: int, commit_index: int) -> None:
-    """A leader has committed the entries up to `commit_index`, and has set this apply limit, where 0 means none.
+    """Update this server's apply limit from that of a leader that has committed the entries up to `commit_index`.
+
+    A `limit` of 0 means that the leader has set none.
 
     Messages may overtake each other, so one without a limit releases only the entries that it commits.
     """
@@ -50,10 +57,10 @@ def learn_limit(state: ServerState, limit: int, commit_index: int) -> None:
 
 
 def limit_for_followers(state: ServerState) -> int:
-    """The apply limit to send, or 0 if there is none."""
+    """Return the apply limit to send, or 0 if there is none."""
     return state.visible_index if state.primary_epoch else 0
 
 
 def released_index(state: ServerState) -> int:
-    """The last entry that followers may apply."""
+    """Return the last entry that followers may apply."""
     return limit_for_followers(state) or state.commit_index

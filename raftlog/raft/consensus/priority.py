@@ -53,7 +53,10 @@ def set_ineligible(state: ServerState, reason: str, now: float, *, takes_entries
 
 
 def handover_deadline(state: ServerState) -> float:
-    """When a leader needs a tick() to start or abandon a transfer, or inf if no other server should lead."""
+    """Return the time at which a leader needs a tick() to start or abandon a transfer.
+
+    The result is inf if no other server should lead.
+    """
     leadership = state.leadership
     if leadership is None:
         return inf
@@ -94,7 +97,7 @@ def hand_over_if_due(state: ServerState, now: float) -> None:
 
 
 def _why_untimely(state: ServerState, now: float) -> str:
-    """Why another server should lead because of clocks or log time; "" if there is no reason."""
+    """Return why another server should lead because of clocks or log time; "" if there is no reason."""
     leadership = state.as_leader
     if state.node_id in leadership.wrong_clocks:
         return f"its own clock is {describe_clock_error(leadership.clock_errors[state.node_id])}"
@@ -102,7 +105,7 @@ def _why_untimely(state: ServerState, now: float) -> str:
 
 
 def _better_leader(state: ServerState, now: float) -> str:
-    """The ready voter of the highest priority above this leader's; "" if there is none."""
+    """Return the ready voter of the highest priority above this leader's; "" if there is none."""
     if state.configuration.goal_voters or state.configuration_index > state.commit_index:
         return ""
     priority_of = state.configuration.priority_of
@@ -121,7 +124,7 @@ def _better_leader(state: ServerState, now: float) -> str:
 
 
 def _is_ready(state: ServerState, progress: Progress, now: float) -> bool:
-    """Whether the follower is able to lead, and has applied the entries that this log held at the last check."""
+    """Return whether the follower is able to lead, and has applied the entries that this log held at the last check."""
     leadership = state.as_leader
     return (
         _is_able(state, progress, now)
@@ -161,7 +164,7 @@ def best_successor(state: ServerState, now: float, among: Collection[str] | None
 
 
 def has_faster_majority(state: ServerState, seconds: float, now: float) -> bool:
-    """Whether a majority has clearly faster disks than this leader, whose write has taken `seconds` so far.
+    """Return whether a majority has clearly faster disks than this leader, whose write has taken `seconds` so far.
 
     Each has stored what the leader has not, and its recent syncs have taken under a third of that time. With fewer such
     followers, any other leader would wait for a slow disk too.
@@ -174,7 +177,10 @@ def has_faster_majority(state: ServerState, seconds: float, now: float) -> bool:
 
 
 def _slowness(state: ServerState, progress: Progress, now: float) -> float:
-    """The follower's extension for its disk, in whole election timeouts, so that one late sync changes nothing."""
+    """Return the follower's timeout extension for its disk, in whole election timeouts.
+
+    Rounding down keeps one late sync from changing anything.
+    """
     return progress.extension.at(now) // state.settings.election_timeout
 
 

@@ -63,7 +63,9 @@ class Delays:
 
 @dataclass(slots=True, eq=False)
 class Progress:
-    """The caller holds the monitor. Only the methods here change a field, unless the field's comment names other code.
+    """A leader's record of what one follower has stored, and of what has been sent to it.
+
+    The caller holds the monitor. Only the methods here change a field, unless the field's comment names other code.
 
     Invariant: match_index < next_index; no message in flight ends below match_index.
     """
@@ -163,7 +165,7 @@ class Progress:
         self.heard_at = now
 
     def on_sent(self, round_: int, now: float) -> None:
-        """A message of heartbeat round `round_` is about to leave."""
+        """Record that a message of heartbeat round `round_` is about to be sent."""
         # A round may be shorter than the round trip to the follower, so one message is timed until its response.
         if not self.timed_round and round_ > self.sent_round:
             self.timed_round, self.timed_at = round_, now
@@ -174,7 +176,7 @@ class Progress:
     def time_answer(self, round_: int, now: float) -> float | None:
         """Update the round-trip time. Responses arrive in order, so a response to a later round also counts.
 
-        Returns when the timed message was created, or None if this does not respond to that message.
+        Return the time at which the timed message was created, or None if this does not respond to that message.
         """
         if not self.timed_round or round_ < self.timed_round:
             return None
@@ -185,7 +187,7 @@ class Progress:
         return self.timed_at
 
     def has_room(self, max_messages: int, max_bytes: int) -> bool:
-        """Whether another message with entries may go out."""
+        """Return whether another message with entries may go out."""
         if self.state is ProgressState.REPLICATE:
             return len(self.inflight) < max_messages and self.inflight_bytes < max_bytes
         return self.state is ProgressState.PROBE and not self.inflight
@@ -199,7 +201,7 @@ class Progress:
             self.next_index = last_index + 1
 
     def on_success(self, match_index: int, now: float, retry_interval: float) -> bool:
-        """The follower agrees up to `match_index`, durably. Returns whether match_index rose."""
+        """Record that the follower has durably stored the log up to `match_index`. Return whether match_index rose."""
         rose = match_index > self.match_index
         if rose:
             self.match_index = match_index
@@ -219,9 +221,9 @@ class Progress:
         return rose
 
     def on_refused(self, prev_log_index: int, next_index: int, base_index: int = 0) -> bool:
-        """The follower does not have `prev_log_index`; `next_index` is the follower's hint.
+        """Move next_index back, because the follower does not have `prev_log_index`.
 
-        Returns whether the refusal was news.
+        `next_index` is the follower's hint. Return whether the refusal was new information.
 
         base_index: of the leader's log. Heartbeats begin there while match_index is below that index. In a pipeline
         they may have overtaken the entries that lead there.
@@ -245,7 +247,7 @@ class Progress:
         self._forget_inflight()
 
     def has_lost_entries(self, round_: int, agrees_to: int) -> bool:
-        """Whether an answer to heartbeat round `round_` shows that the follower lacks entries that it had acknowledged.
+        """Return whether an answer to heartbeat round `round_` shows that the follower has lost acknowledged entries.
 
         agrees_to: the log of the follower agrees with the leader's up to here at most.
         """
@@ -258,26 +260,32 @@ class Progress:
         self.next_index = next_index
 
     def become_snapshot(self, snapshot_index: int, now: float) -> None:
-        """The follower needs entries that are gone, so it is offered a snapshot up to `snapshot_index` or later."""
+        """Begin offering a snapshot up to `snapshot_index` or later, because the follower needs compacted entries."""
         self.become_probe()
         self.state = ProgressState.SNAPSHOT
         self.snapshot_index = snapshot_index
         self.moved_at = now
 
     def on_retry_deadline(self) -> None:
-        """The follower has acknowledged no message in flight for too long."""
+        """Treat the messages in flight as lost, and double the retry interval.
+
+        The follower has acknowledged none of them for too long.
+        """
         self.retry_doublings = min(self.retry_doublings + 1, MAX_RETRY_DOUBLINGS)
         self.on_lost()
 
     def on_lost(self) -> None:
-        """The messages in flight got lost. A probe is repeated, a pipeline begins again after match_index."""
+        """Forget the messages in flight, which were lost.
+
+        A probe is repeated, and a pipeline restarts after match_index.
+        """
         if self.state is ProgressState.REPLICATE:
             self.become_probe()
         elif self.state is ProgressState.PROBE:
             self._forget_inflight()
 
     def on_connection_reset(self) -> None:
-        """No message that was sent counts as sent. The next one is due at once."""
+        """Treat everything that was sent over the old connection as lost, and make the next message due at once."""
         self.retry_doublings = 0
         self.timed_round = 0
         self.last_sent_at = -inf
@@ -287,9 +295,11 @@ class Progress:
     def lost_what_was_in_flight(
         self, round_: int, last_log_index: int, max_bytes: int, now: float, retry_interval: float
     ) -> bool:
-        """Whether an answer to heartbeat round `round_`, which began after the entries were sent, shows their loss.
+        """Return whether an answer to heartbeat round `round_` shows that the entries in flight were lost.
 
-        The answer does if the follower's log, now ending at `last_log_index`, does not reach them. If the log does
+        Only a round that began after the entries were sent can show that.
+
+        They are lost if the follower's log, now ending at `last_log_index`, does not reach them. If the log does
         reach them, the follower may still be waiting for its disk, or hold another leader's entries there, so a probe
         gets one more round and a pipeline gets the retry interval. Messages over max_bytes are sent in chunks, which
         heartbeats overtake, so only the retry deadline applies to them.

@@ -18,14 +18,14 @@ class VoteResult(enum.Enum):
 
 
 def majority_of(count: int) -> int:
-    """The number of servers that are a majority of `count`."""
+    """Return the number of servers that are a majority of `count`."""
     return count // 2 + 1
 
 
 def majority_value[Number: (int, float)](
     configuration: Configuration, values: Mapping[str, Number], missing: Number
 ) -> Number:
-    """The largest value that a majority has reached: each server of some majority has it or more.
+    """Return the largest value that a majority has reached: each server of some majority has it or more.
 
     Servers without a value count as `missing`, which is also the answer if there are no voters.
     """
@@ -42,14 +42,18 @@ def _majority_value[Number: (int, float)](
 
 
 def vote_result(configuration: Configuration, votes: Mapping[str, bool]) -> VoteResult:
-    """WON once a majority of each voter set has granted its vote, LOST once that is impossible for either set."""
+    """Count the votes of an election.
+
+    The result is WON once a majority of each voter set has granted its vote, and LOST once that is impossible for
+    either set.
+    """
     if not configuration.voters or not majority_value(configuration, votes, missing=True):
         return VoteResult.LOST
     return VoteResult.WON if majority_value(configuration, votes, missing=False) else VoteResult.PENDING
 
 
 def unanimous_result(configuration: Configuration, votes: Mapping[str, bool]) -> VoteResult:
-    """The first election of a cluster needs every first member (rule: first election)."""
+    """Count the votes of a cluster's first election, which needs every first member's vote (rule: first election)."""
     if not configuration.voters or not all(votes.get(voter, True) for voter in configuration.voters):
         return VoteResult.LOST
     return VoteResult.WON if all(voter in votes for voter in configuration.voters) else VoteResult.PENDING

@@ -152,17 +152,20 @@ class Raft(ServerState):
     # Connections
 
     def heard_from_leader(self, leader_id: str, at: float) -> None:
-        """A frame of the leader arrived at `at`. It only moves the election deadline (rule: one disk writer)."""
+        """Record that a frame from the leader arrived at `at`, without handling its messages.
+
+        This only moves the election deadline (rule: one disk writer).
+        """
         if self.role is Role.FOLLOWER and leader_id and leader_id == self.leader_id:
             timing.hear_leader(self, at)
 
     def suspect_leader(self, leader_id: str, now: float) -> None:
-        """The connection to the leader was lost: ask for a pre-vote soon, and help others who do."""
+        """Ask for a pre-vote soon, and grant those of others, because the connection to the leader was lost."""
         if self.role is Role.FOLLOWER and leader_id and leader_id == self.leader_id:
             timing.suspect_leader(self, now)
 
     def peer_reset(self, peer: str) -> None:
-        """The connection to `peer` was lost or reestablished, so messages in flight no longer count as sent."""
+        """Treat the messages in flight to `peer` as not sent, because its connection was lost or reestablished."""
         progress = self.progress.get(peer)
         if progress is not None:
             progress.on_connection_reset()
@@ -184,12 +187,15 @@ class Raft(ServerState):
     want_lease = read_leases.want_lease
 
     def propose_no_op(self, now: float) -> None:
-        """Raises like must_accept_proposals()."""
+        """Append a no-op to the leader's log. Raises the same errors as must_accept_proposals()."""
         self.must_accept_proposals(now)
         no_op.append_no_op(self, now)
 
     def expect_commit(self, peer: str, index: int) -> None:
-        """Callers on `peer` wait for the entries up to `index`. So `peer` hears at once when they are committed."""
+        """Record that callers on `peer` wait for the entries up to `index`.
+
+        The peer then hears at once when they are committed.
+        """
         progress = self.progress.get(peer)
         if progress is not None:
             progress.awaited_index = max(progress.awaited_index, index)
@@ -263,7 +269,7 @@ class Raft(ServerState):
     compaction_floor = install_snapshot.compaction_floor
 
     def applied_to(self, index: int) -> None:
-        """The state machine has the entries up to `index`, applied or from a snapshot.
+        """Record that the state machine has the entries up to `index`, applied or from a snapshot.
 
         Raises ValueError beyond commit_index.
         """
@@ -290,7 +296,7 @@ class Raft(ServerState):
     # Durability
 
     def hard_state_saved(self, hard_state: HardState) -> None:
-        """The disk has `hard_state`. From here on the vote of a candidate for itself counts."""
+        """Record that `hard_state` is durable. From now on, a candidate's vote for itself counts."""
         self.saved_hard_state = hard_state
         if self.unsaved_hard_state is None:
             delays.forget_slow_disk(self, self.latest_now)
@@ -303,7 +309,10 @@ class Raft(ServerState):
         return self.log.take_unstable(self.settings.max_sync_bytes)
 
     def stable_to(self, index: int, term: int) -> None:
-        """This server's disk has the log up to `index`. Ignored if the entry there has another term than `term`."""
+        """Record that this server's disk has the log up to `index`.
+
+        The call is ignored if the entry there has another term than `term`.
+        """
         if self.log.stable_to(index, term):
             if self.leadership is not None:
                 commit.advance_commit_index(self, self.latest_now)
@@ -313,7 +322,10 @@ class Raft(ServerState):
     # Outputs
 
     def take_ready(self, now: float) -> Ready:
-        """The caller must publish this server's read lease before it sends anything (rule: read leases)."""
+        """Return the work that the inputs since the last call have produced.
+
+        The caller must publish this server's read lease before it sends anything (rule: read leases).
+        """
         if (hard_state := self.unsaved_hard_state) is not None:
             return Ready(hard_state)
         leadership = self.leadership
@@ -355,7 +367,7 @@ class Raft(ServerState):
         return replies + append_entries.take_durable_acknowledgements(self)
 
     def next_message(self, peer: str, now: float, urgent: bool = False) -> messages.RaftMessage | FetchEntries | None:
-        """The next request for `peer`, which counts as sent; None if there is nothing to send now.
+        """Return the next request for `peer` and count it as sent, or return None if there is nothing to send now.
 
         urgent: only small messages (heartbeats, votes, TimeoutNow), for between the chunks of a large one.
         """
@@ -373,7 +385,7 @@ class Raft(ServerState):
         return None
 
     def next_deadline(self, peer: str) -> float:
-        """When next_message(peer) may have a message without further input; inf: never."""
+        """Return the time at which next_message(peer) may have a message without further input, or inf for never."""
         if self.unsaved_hard_state is not None:
             return inf
         if self.role is Role.LEADER:

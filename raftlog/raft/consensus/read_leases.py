@@ -59,23 +59,29 @@ def holds_lease(state: ServerState, now: float) -> bool:
 
 
 def lease_expiry(state: ServerState) -> float:
-    """When this server's lease ends, or -inf if it has none."""
+    """Return when this server's lease ends, or -inf if it has none."""
     return state.lease_until if _can_hold(state) else -inf
 
 
 def last_possible_commit(state: ServerState) -> int:
-    """The last entry that any host may have applied, as long as this server holds a lease."""
+    """Return the last entry that any host may have applied, as long as this server holds a lease."""
     return state.log.last_index if state.leadership is None else state.commit_index
 
 
 def leased_read_index(state: ServerState, now: float) -> int:
-    """A read index that needs no message, or 0. `now` must be read after the read was requested."""
+    """Return a read index from this server's lease, without any message, or 0 if the lease cannot provide one.
+
+    `now` must be read after the read was requested.
+    """
     is_known = holds_lease(state, now) and state.commit_index >= last_possible_commit(state)
     return state.commit_index if is_known else 0
 
 
 def build_request(state: ServerState) -> LeaseRequest | None:
-    """The part of a response to the leader that concerns leases, or None if this process has never wanted one."""
+    """Build the part of a response to the leader that concerns leases.
+
+    Return None if this process has never wanted a lease.
+    """
     is_wanted = _can_hold(state)
     if not (is_wanted or state.next_lease_request):
         return None
@@ -97,7 +103,7 @@ def receive_grant(state: ServerState, grant: LeaseGrant | None) -> None:
 
 
 def must_end_leases(state: ServerState) -> bool:
-    """Whether a transfer or a configuration is waiting for all leases to end."""
+    """Return whether a transfer or a configuration is waiting for all leases to end."""
     return bool(state.as_leader.transfer_to) or state.configuration_index > state.commit_index
 
 
@@ -144,12 +150,12 @@ def _keeps_up(state: ServerState, peer: str, progress: Progress, now: float) -> 
 
 
 def is_revocation_due(state: ServerState, progress: Progress) -> bool:
-    """Whether a follower must hear at once that its lease has to end."""
+    """Return whether a follower must hear at once that its lease has to end."""
     return progress.is_granted_lease and must_end_leases(state)
 
 
 def receive_request(state: ServerState, progress: Progress, message: AppendEntriesResponse, now: float) -> bool:
-    """Note what a follower's response says about leases. Returns whether commit_limit() may have risen."""
+    """Note what a follower's response says about leases. Return whether commit_limit() may have risen."""
     request = progress.lease_request = message.lease
     if request is None:
         return False
@@ -188,12 +194,15 @@ def expire_leases(state: ServerState, now: float) -> None:
 
 
 def last_expiry(state: ServerState) -> float:
-    """When the last lease of a follower ends, unless that lease is renewed or released. -inf: there is none."""
+    """Return the time at which the last lease of a follower ends, unless that lease is renewed or released.
+
+    The result is -inf if there is none.
+    """
     return max((lease.until for lease in state.as_leader.granted_leases.values()), default=-inf)
 
 
 def next_expiry(state: ServerState) -> float:
-    """When a leader needs a tick() because a lease ends, or inf."""
+    """Return the time at which a leader needs a tick() because a lease ends, or inf."""
     if state.leadership is None:
         return inf
     return min((lease.until for lease in state.leadership.granted_leases.values()), default=inf)
@@ -203,7 +212,7 @@ def next_expiry(state: ServerState) -> float:
 
 
 def own_lease_state(state: ServerState, now: float) -> LeaseState | None:
-    """The state of this server's lease, or None if only the leader can tell."""
+    """Return the state of this server's lease, or None if only the leader can tell."""
     if holds_lease(state, now):
         return LeaseState.HELD
     if not state.settings.read_lease:
@@ -218,7 +227,7 @@ def own_lease_state(state: ServerState, now: float) -> LeaseState | None:
 
 
 def follower_lease_state(state: ServerState, peer: str, now: float) -> LeaseState:
-    """The state of a follower's lease, as its leader sees it."""
+    """Return the state of a follower's lease, as its leader sees it."""
     progress = state.progress[peer]
     if slow_followers.is_withheld(progress, now):
         return LeaseState.SLOW

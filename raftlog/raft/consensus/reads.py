@@ -41,7 +41,7 @@ def request_read(state: ServerState, request_id: int, now: float, *, accepts_lea
 
 
 def receive_read_index_request(state: ServerState, message: ReadIndexRequest, now: float) -> None:
-    """A follower asks for its reads."""
+    """Answer a follower's request for a read index, or queue the request until leadership is confirmed."""
     read = LeaderRead(message.sender, message.request_id)
     if state.role is not Role.LEADER:
         _answer(state, read, 0)
@@ -52,7 +52,11 @@ def receive_read_index_request(state: ServerState, message: ReadIndexRequest, no
 
 
 def proves_leadership(state: ServerState, message: Message, incarnation: str) -> bool:
-    """Whether no newer leader can have been elected before the request was sent, and step 1 is done."""
+    """Return whether a follower's request by itself proves that this server still led when the request was sent.
+
+    It does if the sender and this server form a majority in this term, so that no newer leader can have been elected.
+    This leader must also have committed an entry of its term (step 1).
+    """
     progress, server = state.progress.get(message.sender), state.configuration.servers.get(message.sender)
     if progress is None or progress.recovery_id or not progress.acked_round:  # rule: lost promises
         return False
@@ -84,7 +88,10 @@ def attach_to_round(state: ServerState) -> None:
 
 
 def _quickest_quorum(state: ServerState) -> frozenset[str]:
-    """Just enough followers for a majority, because each answer costs time. A silent one soon drops to the end."""
+    """Return the quickest servers that form a majority, including this one.
+
+    A read asks no more followers than necessary, because each answer costs time. A silent follower soon ranks last.
+    """
     voters = state.configuration.all_voters
     able = [
         (-each.acked_round, each.round_trip or 0.0, peer)
@@ -100,7 +107,10 @@ def _quickest_quorum(state: ServerState) -> frozenset[str]:
 
 
 def confirm_reads(state: ServerState, now: float) -> None:
-    """A majority's newest round, or the commit index, may have changed: answer the reads that became safe."""
+    """Answer the reads that have become safe.
+
+    Call this when the commit index, or the newest round that a majority has answered, may have changed.
+    """
     leadership = state.as_leader
     if leadership.reads_in_round:
         confirmed = quorum_round(state)
@@ -116,7 +126,7 @@ def confirm_reads(state: ServerState, now: float) -> None:
 
 
 def refuse_all(state: ServerState) -> None:
-    """Leadership is lost: refuse every read that still waits here. Each read's caller asks the next leader."""
+    """Refuse every read that still waits here, because leadership is lost. Each read's caller asks the next leader."""
     leadership = state.as_leader
     in_round = [read for _, reads in leadership.reads_in_round for read in reads]
     for read in [*in_round, *leadership.reads_waiting, *leadership.reads_confirmed]:
@@ -141,12 +151,15 @@ def _answer(state: ServerState, read: LeaderRead, read_index: int) -> None:
 
 
 def counted_incarnation(state: ServerState) -> str:
-    """This server's incarnation, for proves_leadership(), or "" if the server must not count towards a majority."""
+    """Return this server's incarnation, for proves_leadership().
+
+    The result is "" if the server must not count towards a majority.
+    """
     return "" if state.recovery_id else state.incarnation
 
 
 def build_read_index_request(state: ServerState) -> ReadIndexRequest | None:
-    """One request to the leader for all reads that were not sent yet."""
+    """Build one request to the leader for all reads that have not been sent yet, or return None if there are none."""
     if not state.reads_to_forward:
         return None
     request_id = state.next_read_request
@@ -170,7 +183,10 @@ def receive_read_index_response(state: ServerState, message: ReadIndexResponse, 
 
 
 def refuse_forwarded(state: ServerState) -> None:
-    """The leader changed, or the connection to the leader was lost: that leader's answers may never come."""
+    """Refuse the reads that wait for the leader's answer, because it may never come.
+
+    The leader has changed, or the connection to it was lost.
+    """
     for request_ids in [*state.forwarded_reads.values(), state.reads_to_forward]:
         state.finished_reads += [(request_id, 0) for request_id in request_ids]
     state.forwarded_reads.clear()

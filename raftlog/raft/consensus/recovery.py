@@ -39,7 +39,7 @@ from raftlog.raft.consensus.timing import recheck_candidature
 
 
 def notice(state: ServerState, progress: Progress, message: HeartbeatResponse, now: float) -> bool:
-    """Detect a loss, or the end of a recovery, from a response. Returns whether the response may be stale."""
+    """Detect a loss, or the end of a recovery, from a response. Return whether the response may be stale."""
     if message.round < progress.recovery_round:
         return True
     recovery_id = message.recovery_id

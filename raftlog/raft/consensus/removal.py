@@ -13,7 +13,7 @@ from raftlog.raft.consensus.server_state import ServerState
 
 
 def removed_index(state: ServerState, node_id: str) -> int:
-    """Index of the configuration in force, if it is committed and without `node_id`; else 0."""
+    """Return the index of the configuration in force, if it is committed and without `node_id`; else 0."""
     is_committed = 0 < state.configuration_index <= state.commit_index
     return state.configuration_index if is_committed and not state.configuration.find(node_id) else 0
 

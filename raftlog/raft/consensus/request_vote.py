@@ -21,7 +21,7 @@ from raftlog.raft.consensus.timing import hears_leader, may_campaign, reset_elec
 
 
 def start_pre_vote(state: ServerState, now: float, reason: str) -> None:
-    """The election deadline passed (dissertation §9.6): ask whether an election could be won."""
+    """Ask whether an election could be won, because the election deadline has passed (dissertation §9.6)."""
     if not may_campaign(state):
         reset_election_deadline(state, now)
         return
@@ -34,20 +34,23 @@ def start_pre_vote(state: ServerState, now: float, reason: str) -> None:
 
 
 def start_election(state: ServerState, now: float, *, leadership_transfer: bool = False) -> None:
-    """§5.2. next_message() returns no requests until the new term and this server's own vote are saved."""
+    """Become a candidate in a new term (§5.2).
+
+    next_message() returns no requests until the new term and this server's own vote are saved.
+    """
     roles.become_candidate(state, now, leadership_transfer=leadership_transfer)
     state.as_candidate.incarnations[state.node_id] = state.incarnation
 
 
 def count_own_vote(state: ServerState, now: float) -> None:
-    """The hard state is saved, so the vote for oneself counts."""
+    """Count a candidate's vote for itself, now that its hard state is saved."""
     if state.role is Role.CANDIDATE and state.voted_for == state.node_id:
         state.as_candidate.votes[state.node_id] = True
         _decide(state, now)
 
 
 def build_request_vote(state: ServerState, peer: str, now: float) -> RequestVote | None:
-    """The request for `peer`, or None if it is not a voter, has responded, or was asked recently."""
+    """Return the request for `peer`, or None if it is not a voter, has responded, or was asked recently."""
     candidacy = state.as_candidate
     if now < request_vote_deadline(state, peer):
         return None
@@ -66,7 +69,7 @@ def build_request_vote(state: ServerState, peer: str, now: float) -> RequestVote
 
 
 def request_vote_deadline(state: ServerState, peer: str) -> float:
-    """When to ask `peer` for its vote (again); inf if that is not needed."""
+    """Return the time at which to ask `peer` for its vote, or to ask again. The result is inf if that is not needed."""
     candidacy = state.as_candidate
     if peer == state.node_id or peer in candidacy.votes or not state.configuration.is_voter(peer):
         return inf
@@ -74,7 +77,7 @@ def request_vote_deadline(state: ServerState, peer: str) -> float:
 
 
 def on_request_vote_response(state: ServerState, message: RequestVoteResponse, now: float) -> None:
-    """§5.2: count the vote; §5.1: a higher term ends the candidacy."""
+    """Count a server's vote (§5.2), or end the candidacy if its response has a higher term (§5.1)."""
     removal.learn_removal(state, message.removed_index, now)
     is_first_election = state.candidacy.is_first_election if state.candidacy is not None else state.log.is_empty
     if not is_first_election and not has_recorded_incarnation(state, message.sender, message.incarnation):
@@ -110,7 +113,10 @@ def _count_vote(state: ServerState, message: RequestVoteResponse, now: float) ->
 
 
 def _decide(state: ServerState, now: float) -> None:
-    """§5.2: "A candidate wins an election if it receives votes from a majority of the servers"."""
+    """Act on the votes so far, if they decide the election or pre-vote.
+
+    §5.2: "A candidate wins an election if it receives votes from a majority of the servers".
+    """
     candidacy = state.as_candidate
     pre_vote = state.role is Role.PRE_CANDIDATE
     count = unanimous_result if candidacy.is_first_election else vote_result
@@ -131,7 +137,10 @@ def _decide(state: ServerState, now: float) -> None:
 
 
 def has_recorded_incarnation(state: ServerState, peer: str, incarnation: str) -> bool:
-    """Whether the configuration records this incarnation of `peer`. No other one counts (rule: first election)."""
+    """Return whether the configuration records this incarnation of `peer`.
+
+    No other incarnation counts (rule: first election).
+    """
     server = state.configuration.find(peer)
     if server is None and state.leadership is not None:
         server = state.leadership.leaving.get(peer)
@@ -150,7 +159,10 @@ def has_recorded_incarnation(state: ServerState, peer: str, incarnation: str) ->
 
 
 def receive_request_vote(state: ServerState, message: RequestVote, now: float) -> None:
-    """Figure 2, "RequestVote RPC: Receiver implementation", with guards against servers that should not ask."""
+    """Grant or refuse a vote or pre-vote, and queue the response.
+
+    This is Figure 2, "RequestVote RPC: Receiver implementation", with guards against servers that should not ask.
+    """
     reason = _refusal_in_any_term(state, message, now)
     if not reason:
         if message.term > state.current_term and not message.pre_vote:
@@ -208,7 +220,7 @@ def _grant_vote(state: ServerState, message: RequestVote, now: float) -> None:
 
 
 def _refusal_in_any_term(state: ServerState, message: RequestVote, now: float) -> str:
-    """Why the request is refused before its term is looked at, or ""."""
+    """Return the reason to refuse the request regardless of its term, or "" if there is none."""
     if state.recovery_id:
         return "its disk lost acknowledged data; it does not vote until it has recovered"
     if message.recipient_incarnation:
@@ -241,7 +253,7 @@ def _refusal_of_first_election(state: ServerState, message: RequestVote) -> str:
 
 
 def _refusal(state: ServerState, message: RequestVote) -> str:
-    """Why Figure 2 refuses the vote, or ""."""
+    """Return the reason why Figure 2 refuses the vote, or "" if there is none."""
     # 1. "Reply false if term < currentTerm (§5.1)"
     if message.term < state.current_term:
         return f"term {message.term} is over, this is term {state.current_term}"

@@ -39,7 +39,7 @@ def set_role(state: ServerState, role: Role) -> None:
 
 
 def set_term(state: ServerState, term: int) -> None:
-    """A newer term begins: this server has no vote recorded yet, and acknowledgements of the older term are void."""
+    """Enter a newer term, and discard the vote and the pending acknowledgements of the older one."""
     state.current_term = term
     state.voted_for = ""
     state.acks.clear()
@@ -47,7 +47,10 @@ def set_term(state: ServerState, term: int) -> None:
 
 
 def set_leader(state: ServerState, leader_id: str) -> None:
-    """The leader changed, so requests to the previous one are refused, and that leader's read lease ends."""
+    """Record a change of leader.
+
+    This refuses the reads that wait for the previous leader, and ends the read lease that it has granted.
+    """
     reads.refuse_forwarded(state)
     read_leases.receive_grant(state, None)
     state.leader_id = leader_id
@@ -56,7 +59,9 @@ def set_leader(state: ServerState, leader_id: str) -> None:
 
 
 def become_follower(state: ServerState, term: int, leader_id: str, now: float, reason: str = "") -> None:
-    """§5.1: "If a server's current term is smaller than the other's, it updates its current term to the larger value".
+    """Make this server a follower of `leader_id` in `term`.
+
+    §5.1: "If a server's current term is smaller than the other's, it updates its current term to the larger value".
 
     Candidates and leaders become followers. `reason` says why a leader steps down.
     """
@@ -88,13 +93,19 @@ def become_follower(state: ServerState, term: int, leader_id: str, now: float, r
 
 
 def learn_term(state: ServerState, message: Message, now: float) -> None:
-    """§5.1: "If RPC request or response contains term T > currentTerm: set currentTerm = T, convert to follower"."""
+    """Become a follower if the message has a newer term.
+
+    §5.1: "If RPC request or response contains term T > currentTerm: set currentTerm = T, convert to follower".
+    """
     if message.term > state.current_term:
         become_follower(state, message.term, "", now, f"{message.sender} is in term {message.term}")
 
 
 def become_pre_candidate(state: ServerState, now: float, reason: str) -> None:
-    """Dissertation §9.6: ask first whether an election could be won; term and vote stay as they are."""
+    """Begin a pre-vote, which asks whether an election could be won (dissertation §9.6).
+
+    The term and the vote stay as they are.
+    """
     set_role(state, Role.PRE_CANDIDATE)
     set_leader(state, "")
     state.candidacy = Candidacy(now, is_first_election=state.log.is_empty, leadership_transfer=False)
@@ -103,8 +114,11 @@ def become_pre_candidate(state: ServerState, now: float, reason: str) -> None:
 
 
 def become_candidate(state: ServerState, now: float, *, leadership_transfer: bool) -> None:
-    """§5.2: "To begin an election, a follower increments its current term and transitions to candidate state. It then
-    votes for itself". The candidate's own vote counts once that vote is durable (count_own_vote)."""
+    """Enter a new term as a candidate, and vote for this server.
+
+    §5.2: "To begin an election, a follower increments its current term and transitions to candidate state. It then
+    votes for itself". The candidate's own vote counts once that vote is durable (count_own_vote).
+    """
     set_role(state, Role.CANDIDATE)
     set_leader(state, "")
     set_term(state, state.current_term + 1)
@@ -115,7 +129,7 @@ def become_candidate(state: ServerState, now: float, *, leadership_transfer: boo
 
 
 def become_leader(state: ServerState, now: float) -> None:
-    """§5.2, and dissertation §6.4: a new leader appends a no-op of its term at once.
+    """Become the leader, and append a no-op of the new term at once (§5.2; dissertation §6.4).
 
     In the first election of a cluster, entry 1 is the first configuration, which serves as the no-op.
     """
@@ -138,7 +152,10 @@ def become_leader(state: ServerState, now: float) -> None:
 
 
 def first_configuration(state: ServerState, candidacy: Candidacy) -> Configuration:
-    """Entry 1 of a new cluster, with the new id and the incarnations that the voters stated (rule: first election)."""
+    """Build the configuration for entry 1 of a new cluster (rule: first election).
+
+    It has the new cluster id, and the incarnations that the voters stated.
+    """
     members = state.first_members
     assert members is not None
     servers = {
@@ -149,7 +166,10 @@ def first_configuration(state: ServerState, candidacy: Candidacy) -> Configurati
 
 
 def refresh_configuration(state: ServerState, now: float) -> None:
-    """§6: "a server always uses the latest configuration in its log, regardless of whether the entry is committed"."""
+    """Start using the log's newest configuration.
+
+    §6: "a server always uses the latest configuration in its log, regardless of whether the entry is committed".
+    """
     index, configuration = state.log.configuration
     if index == 0 and state.log.is_empty and state.first_members is not None:
         configuration = state.first_members

@@ -15,7 +15,7 @@ from raftlog.raft.consensus.server_state import ServerState
 
 
 def begin_round(state: ServerState, now: float) -> None:
-    """Messages that are sent from here on prove leadership at `now`."""
+    """Begin a new heartbeat round. Responses to the messages that are sent from now on prove leadership at `now`."""
     leadership = state.as_leader
     leadership.round += 1
     leadership.round_began_at = now
@@ -27,7 +27,7 @@ def begin_round(state: ServerState, now: float) -> None:
 
 
 def count_acknowledged_round(state: ServerState, progress: Progress, round_: int) -> None:
-    """A follower answered round `round_`, which is newer than its last one."""
+    """Record that a follower has answered round `round_`, which is newer than the last one that it answered."""
     rounds = state.as_leader.rounds
     progress.acked_round = round_
     progress.acked_at = max(progress.acked_at, rounds.get(round_, progress.acked_at))
@@ -45,14 +45,14 @@ def recount_quorum(state: ServerState) -> None:
 
 
 def quorum_round(state: ServerState) -> int:
-    """The newest round that a majority answered."""
+    """Return the newest round that a majority answered."""
     rounds = {peer: each.acked_round for peer, each in state.progress.items() if not each.recovery_id}
     rounds[state.node_id] = state.as_leader.round
     return majority_value(state.configuration, rounds, 0)
 
 
 def forget_rounds_before(state: ServerState, round_: int) -> None:
-    """A majority answered `round_`: older rounds say nothing new."""
+    """Forget the rounds before `round_`. A majority has answered that round, so older ones prove nothing new."""
     rounds = state.as_leader.rounds
     while rounds and (oldest := next(iter(rounds))) < round_:
         del rounds[oldest]

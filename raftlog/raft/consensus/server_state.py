@@ -351,13 +351,13 @@ class ServerState:
         return self.leadership
 
     def must_lead(self) -> Leadership:
-        """As `as_leader`, for a request from outside the core. Raises NotLeader."""
+        """Return the leader's state, for a request from outside the core. Raises NotLeader on any other server."""
         if self.leadership is None:
             raise NotLeader(self.leader_id)
         return self.leadership
 
     def append_own(self, payloads: Sequence[bytes], log_time: int = 0) -> int:
-        """As the leader, append entries, and count them as not committed. Returns the index of the first one."""
+        """Append entries to the leader's log, count them as uncommitted, and return the index of the first one."""
         leadership, first_index = self.as_leader, self.log.last_index + 1
         size = self.log.append_new(self.current_term, payloads, log_time)
         leadership.uncommitted.append((self.log.last_index, size))
@@ -405,11 +405,11 @@ class ServerState:
         return self.settings.election_timeout + self.extension.at(self.latest_now)
 
     def extension_for(self, progress: Progress) -> float:
-        """The seconds that a leader adds to any wait for this follower."""
+        """Return the seconds that a leader adds to any wait for this follower."""
         return max(self.extension.at(self.latest_now), progress.extension.at(self.latest_now))
 
     def timeout_for(self, progress: Progress) -> float:
-        """Like `election_timeout`, for a wait for this follower."""
+        """Return the election timeout, extended as for a wait for this follower."""
         return self.settings.election_timeout + self.extension_for(progress)
 
     def catch_up_timeout_for(self, progress: Progress) -> float:

@@ -43,7 +43,7 @@ def is_withheld(progress: Progress, now: float) -> bool:
 
 
 def is_stuck(state: ServerState, progress: Progress, now: float) -> bool:
-    """Whether the follower is in a long stall at this moment.
+    """Return whether the follower is in a long stall at this moment.
 
     The follower's lease is not renewed, so that commits resume.
     """
@@ -52,7 +52,7 @@ def is_stuck(state: ServerState, progress: Progress, now: float) -> bool:
 
 
 def on_majority(state: ServerState, majority_index: int, now: float) -> None:
-    """A majority has stored the log up to `majority_index`. Start timing the followers that have not."""
+    """Start timing the followers that lack the entries up to `majority_index`, which a majority has stored."""
     holders = {peer for peer, _ in state.as_leader.granted_leases}
     for peer, progress in state.progress.items():
         delays, is_holder = progress.delays, peer in holders
@@ -68,7 +68,7 @@ def on_majority(state: ServerState, majority_index: int, now: float) -> None:
 
 
 def on_acknowledged(state: ServerState, peer: str, progress: Progress, now: float) -> None:
-    """The follower's match_index has risen.
+    """Measure a follower's delay after its match_index has risen, and withhold its lease if it is too slow.
 
     Count the follower's delay, which is 0 if the follower was part of the majority.
     """
@@ -104,7 +104,7 @@ def on_acknowledged(state: ServerState, peer: str, progress: Progress, now: floa
 
 
 def _majority_round_trip(state: ServerState) -> float:
-    """The smoothed seconds in which a majority answers the leader, or 0 if that is not known yet."""
+    """Return the smoothed seconds in which a majority answers the leader, or 0 if that is not known yet."""
     negated = {peer: -each.round_trip for peer, each in state.progress.items() if each.round_trip is not None}
     negated[state.node_id] = 0.0
     round_trip = -majority_value(state.configuration, negated, -inf)

@@ -29,7 +29,7 @@ REMOVED_AFTER: Final = 20
 
 
 def request_join(state: ServerState, node_id: str, server: Server, cluster_id: str, now: float) -> None:
-    """As the leader, add a temporary learner with the next batch, or record its new address. Idempotent.
+    """Add a temporary learner with the leader's next batch, or record its new address. Idempotent.
 
     Args:
         cluster_id: The only cluster that the learner may join.
@@ -68,7 +68,7 @@ def _refusal(state: ServerState, node_id: str, server: Server, cluster_id: str) 
 
 
 def request_leave(state: ServerState, node_id: str, now: float) -> None:
-    """As the leader, remove a temporary learner with the next batch. Other names are ignored. Raises NotLeader."""
+    """Remove a temporary learner with the leader's next batch. Other names are ignored. Raises NotLeader."""
     state.latest_now = now
     leadership = state.must_lead()
     leadership.join_requests.pop(node_id, None)
@@ -78,7 +78,9 @@ def request_leave(state: ServerState, node_id: str, now: float) -> None:
 
 
 def must_ask_to_join(state: ServerState, now: float) -> bool:
-    """Whether this temporary learner may not be a member. The leader does not tell one that it has removed.
+    """Return whether this temporary learner should ask to join, because it has not heard from a leader lately.
+
+    It may no longer be a member, since the leader does not tell a temporary learner that it was removed.
 
     The timeout is not extended, because the pause that got a learner removed would then also delay its return.
     """
@@ -89,7 +91,10 @@ def must_ask_to_join(state: ServerState, now: float) -> bool:
 
 
 def is_silent(state: ServerState, peer: str, now: float) -> bool:
-    """Whether this leader's `peer` is a temporary learner that has stopped responding, so that nothing waits for it."""
+    """Return whether `peer` is a temporary learner that has stopped responding.
+
+    The leader does not wait for such a learner.
+    """
     if peer not in state.configuration.temporary_learners:
         return False
     return now >= _after_silence(state, peer, SILENT_AFTER)
@@ -108,7 +113,7 @@ def _after_silence(state: ServerState, peer: str, election_timeouts: int) -> flo
 
 
 def batch_deadline(state: ServerState) -> float:
-    """When advance() appends the next batch unless a learner responds, or inf."""
+    """Return the time at which advance() appends the next batch unless a learner responds, or inf."""
     leadership = state.leadership
     if leadership is None or not _may_append_batch(state):
         return inf
@@ -123,7 +128,7 @@ def _may_append_batch(state: ServerState) -> bool:
 
 
 def advance(state: ServerState, now: float) -> None:
-    """If a batch is due, append one configuration with all waiting joins and removals."""
+    """Append one configuration with all waiting joins and removals, if a batch is due."""
     if now < batch_deadline(state):
         return
     leadership, current = state.as_leader, state.configuration

@@ -25,7 +25,7 @@ from raftlog.raft.consensus.timing import may_lead
 def transfer_leadership(
     state: ServerState, to: str, now: float, reason: str = "", *, for_priority: bool = False
 ) -> None:
-    """As the leader, hand leadership to the voter `to`. Raises NotLeader.
+    """Start handing this server's leadership to the voter `to`. Raises NotLeader.
 
     Raises ValueError if `to` is this server, is not a voter, needs a snapshot, or is ineligible to lead.
     """
@@ -49,7 +49,10 @@ def transfer_leadership(
 
 
 def build_timeout_now(state: ServerState, peer: str, now: float) -> TimeoutNow | None:
-    """TimeoutNow for `peer`, the target of the transfer: once, when that peer has every entry and no lease is left."""
+    """Build the TimeoutNow for `peer`, the target of the transfer, or return None if it is not due.
+
+    It is sent once, when that peer has every entry and no lease is left.
+    """
     leadership = state.as_leader
     if give_up_transfer(state, now) or leadership.timeout_now_sent:
         return None
@@ -61,7 +64,7 @@ def build_timeout_now(state: ServerState, peer: str, now: float) -> TimeoutNow |
 
 
 def give_up_transfer(state: ServerState, now: float, *, refused: bool = False) -> bool:
-    """End a transfer that takes too long, or that the target refused. Returns whether the transfer was ended.
+    """End a transfer that takes too long, or that the target refused. Return whether the transfer was ended.
 
     Dissertation §3.10: "If leadership transfer does not complete after about an election timeout, the prior leader
     aborts the transfer and resumes accepting client requests."
@@ -84,7 +87,7 @@ def give_up_transfer(state: ServerState, now: float, *, refused: bool = False) -
 
 
 def reelection_deadline(state: ServerState) -> float:
-    """When a leader needs a tick() to begin a new term after a failed transfer, or inf."""
+    """Return the time at which a leader needs a tick() to begin a new term after a failed transfer, or inf."""
     leadership = state.leadership
     if leadership is None or leadership.reelection_at == inf:
         return inf
@@ -99,7 +102,7 @@ def stand_for_reelection(state: ServerState, now: float) -> None:
 
 
 def receive_timeout_now(state: ServerState, message: TimeoutNow, now: float) -> None:
-    """The leader of this term wants this server to take over: hold an election without a pre-vote."""
+    """Start an election without a pre-vote, because the leader of this term wants this server to take over."""
     is_from_leader = message.term == state.current_term and state.leader_id in ("", message.sender)
     if is_from_leader and state.role in (Role.FOLLOWER, Role.PRE_CANDIDATE) and may_lead(state):
         start_election(state, now, leadership_transfer=True)

@@ -8,7 +8,7 @@ from raftlog.raft.consensus.state import Role
 
 
 def may_campaign(state: ServerState) -> bool:
-    """Whether this server may stand for election.
+    """Return whether this server may stand for election.
 
     The server must be a voter, in the incarnation that the configuration records, and its log must be able to bring its
     database up to date. With an empty log only a first member of a new cluster may (rule: first election).
@@ -24,12 +24,12 @@ def may_campaign(state: ServerState) -> bool:
 
 
 def may_lead(state: ServerState) -> bool:
-    """Whether this server should lead, as it tells its leader (priority.py)."""
+    """Return whether this server should lead, as it tells its leader (priority.py)."""
     return not state.ineligible and may_campaign(state)
 
 
 def steps_back(state: ServerState) -> int:
-    """The number of voters that should go first in an election: the ones of higher priority, except the lost leader.
+    """Return how many voters should go first in an election: those of higher priority, except the lost leader.
 
     If this server is ineligible to lead, all other voters should go first.
     """
@@ -40,18 +40,20 @@ def steps_back(state: ServerState) -> int:
 
 
 def short_wait(state: ServerState) -> float:
-    """Random seconds until a pre-vote, once the leader is known to be lost."""
+    """Return a random number of seconds to wait before a pre-vote, once the leader is known to be lost."""
     return state.settings.suspicion_jitter * (state.rng.random() + steps_back(state))
 
 
 def recheck_candidature(state: ServerState, now: float) -> None:
-    """Something that decides whether this server may stand for election has changed."""
+    """Set or clear the election deadline, if this server has gained or lost the right to stand for election."""
     if state.role is not Role.LEADER and may_campaign(state) != (state.election_deadline < inf):
         reset_election_deadline(state, now)
 
 
 def reset_election_deadline(state: ServerState, now: float) -> None:
-    """§5.2: "Raft uses randomized election timeouts to ensure that split votes are rare".
+    """Choose a new random election deadline, or inf if this server leads or may not stand for election.
+
+    §5.2: "Raft uses randomized election timeouts to ensure that split votes are rare".
 
     For each voter that should go first, this server waits for a quarter of an election timeout longer.
     """
@@ -64,7 +66,7 @@ def reset_election_deadline(state: ServerState, now: float) -> None:
 
 
 def election_extension(state: ServerState, now: float) -> float:
-    """The seconds that delays add to the election deadline, which depend on what this server is waiting for.
+    """Return the seconds that delays add to the election deadline. They depend on what this server is waiting for.
 
     Without a leader or a vote, it is waiting for nobody. Nor is a pre-candidate: a pre-vote needs no disk, and a late
     answer counts for the next one.
@@ -103,13 +105,13 @@ def wait_for_candidate(state: ServerState, now: float) -> None:
 
 
 def confirm_silence(state: ServerState, now: float) -> None:
-    """Another server has not heard the leader either, so this one need not wait for its extended deadline."""
+    """Bring an extended election deadline forward, because another server has not heard the leader either."""
     if state.leader_id and election_extension(state, now) and may_campaign(state):
         state.election_deadline = min(state.election_deadline, now + state.settings.election_timeout)
 
 
 def hear_leader(state: ServerState, at: float) -> None:
-    """A message of the current leader arrived at `at`: the election deadline counts from there."""
+    """Restart the election timeout from `at`, when a message of the current leader arrived."""
     if at <= state.last_heard_at:
         return
     state.last_heard_at = at
@@ -126,7 +128,7 @@ def hear_leader(state: ServerState, at: float) -> None:
 
 
 def suspect_leader(state: ServerState, now: float) -> None:
-    """The connection to the leader was lost: ask for a pre-vote soon.
+    """Ask for a pre-vote soon, because the connection to the leader was lost.
 
     That is safe because pre-vote changes nothing while a majority still hears the leader (dissertation §9.6).
     """
@@ -136,7 +138,10 @@ def suspect_leader(state: ServerState, now: float) -> None:
 
 
 def hears_leader(state: ServerState, now: float) -> bool:
-    """Whether this server refuses votes because it hears a live leader (dissertation §4.2.3). A leader hears itself."""
+    """Return whether this server hears a live leader, and so refuses votes (dissertation §4.2.3).
+
+    A leader hears itself.
+    """
     if state.role is Role.LEADER or holds_votes(state, now):
         return True
     is_recent = now - state.last_heard_at < state.settings.election_timeout  # one slow voter must not delay a failover
