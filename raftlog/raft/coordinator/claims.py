@@ -64,7 +64,7 @@ class _Claimed:
 
 
 def _is_queued(claim: WriteLockClaim) -> bool:
-    """Whether the claim's caller waits for the write lock."""
+    """Return whether the claim's caller waits for the write lock."""
     return not claim.granted_at
 
 
@@ -119,7 +119,10 @@ class Claims:
         return []
 
     def _can_delay(self, claim: WriteLockClaim) -> bool:
-        """Whether a new claim is behind another one of this node. A leader's requests to itself cost nothing."""
+        """Return whether the request for a new claim can wait, because the claim is behind another one of this node.
+
+        A leader never delays one, because its requests to itself cost nothing.
+        """
         if self._raft.role is Role.LEADER or min(claim.timeout, claim.leader_timeout) < MIN_TIMEOUT_TO_DELAY:
             return False
         return _is_queued(claim) and any(_is_queued(each.claim) for each in self.open.values())
@@ -143,7 +146,10 @@ class Claims:
                 del self.open[key]
 
     def leadership_changed(self, now: float) -> None:
-        """A grant that no caller has heard of is void."""
+        """Discard the previous leader's grants that no caller has heard of.
+
+        The waiting claims' timeouts for other holders start again.
+        """
         self._behind_index = 0  # the new leader may replace that entry
         for claimed in self.open.values():
             claimed.index, claimed.blocker = 0, ""
@@ -167,7 +173,7 @@ class Claims:
         ]
 
     def _is_behind(self, now: float) -> bool:
-        """Whether this node could probably not use a lock."""
+        """Return whether this node is so far behind in applying entries that it could probably not use a lock."""
         return now < self._paused_until or not self._has_applied(self._behind_index)
 
     def _has_applied(self, index: int) -> bool:

@@ -44,7 +44,7 @@ class Coordinator:
         self._owed_response: set[str] = set()
 
     def has_work(self, now: float) -> bool:
-        """Whether respond() has something to do, apart from what is due at `lock_deadline`."""
+        """Return whether respond() has something to do, apart from what is due at `lock_deadline`."""
         return self.request_at <= now or bool(self._owed_response) or self.claims.has_work or self.locks.has_work
 
     @property
@@ -95,7 +95,10 @@ class Coordinator:
     # The leader
 
     def receive_request(self, request: CoordinatorRequest, now: float) -> None:
-        """A node that does not lead ignores a request. The sender repeats the request on hearing of the next leader."""
+        """Update the lock table and the sequences from a node's request.
+
+        A node that does not lead ignores the request. The sender repeats it on hearing of the next leader.
+        """
         sender = request.sender
         if self._raft.role is not Role.LEADER or request.term != self._raft.current_term:
             return
@@ -111,12 +114,16 @@ class Coordinator:
         self._sequences.allocated.pop(node_id, None)
 
     def _is_intact(self, claim: WriteLockClaim) -> bool:
-        """A schema lock has entries of its own, and each is rejected if others have written before that entry."""
+        """Return whether a claim's earlier grant is still valid, because no entry has changed rows since.
+
+        A schema lock always counts as valid. It has entries of its own, and each is rejected if others have written
+        before that entry.
+        """
         log = self._raft.log
         return claim.is_schema_lock or changes_no_rows(log, claim.granted_at, log.last_index)
 
     def respond(self, now: float) -> tuple[list[CoordinatorResponse], Callbacks]:
-        """Grant the lock if it is free. Returns the responses to other nodes, and the answers to local callers."""
+        """Grant the lock if it is free. Return the responses to other nodes, and the answers to local callers."""
         raft = self._raft
         if (granted := self.locks.grant(raft.log.last_index, now)) is not None:
             self._owed_response.add(granted.node_id)
@@ -143,7 +150,7 @@ class Coordinator:
         )
 
     def _leads(self, request: CoordinatorRequest) -> bool:
-        """Whether no other leader can have committed anything before the node's granted claims were made.
+        """Return whether no other leader can have committed anything before the node's granted claims were made.
 
         A holder begins only when the entry of its grant is committed. If this leader appended that entry after the
         claim had arrived, a majority still followed this leader then, which is all that a heartbeat round would prove.

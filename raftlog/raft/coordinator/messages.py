@@ -45,7 +45,10 @@ class ClaimStatus(enum.IntEnum):
 
 
 class ClaimAnswer(msgspec.Struct, array_like=True, frozen=True):
-    """`index` is the `granted_at` of a lock that is held. `reason` describes the holder or the failure."""
+    """A node's answer to a WriteLockClaim.
+
+    `index` is the `granted_at` of a lock that is held. `reason` describes the holder or the failure.
+    """
 
     status: ClaimStatus
     index: int = 0

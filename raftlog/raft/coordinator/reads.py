@@ -79,7 +79,11 @@ class Reads:
         return ready
 
     def _has_rows_of(self, index: int) -> bool:
-        """A long transaction can keep this host from applying anything, but entries without rows still commit."""
+        """Return whether this host's database has every row that the entries up to `index` have written.
+
+        The entries need not all be applied. A long transaction can keep this host from applying anything, but entries
+        without rows still commit.
+        """
         raft = self._raft
         if raft.lacks_database or index > raft.commit_index:
             return False
