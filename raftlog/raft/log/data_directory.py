@@ -51,13 +51,13 @@ def segment_name(sequence: int, first_index: int) -> str:
 
 
 def parse_segment_name(name: str) -> tuple[int, int] | None:
-    """(sequence, first index), or None if it is not the name of a segment."""
+    """Return the (sequence, first index) in a segment's file name, or None if it is not the name of a segment."""
     match = _SEGMENT.fullmatch(name)
     return (int(match[1]), int(match[2])) if match else None
 
 
 def segments_in(filesystem: FileSystem, directory: str) -> list[tuple[int, int]]:
-    """(sequence, first index) of each segment, in order."""
+    """Return the (sequence, first index) of each segment in the directory, in order."""
     return sorted(filter(None, map(parse_segment_name, filesystem.list_directory(directory))))
 
 
@@ -180,7 +180,10 @@ class LastEnd(msgspec.Struct, frozen=True):
 
 
 def write_last_end(directory: Path, end: LastEnd) -> None:
-    """Write without syncing, since a power failure explains itself. Raises OSError, also for a missing directory."""
+    """Record why the node has ended. Raises OSError, also for a missing directory.
+
+    The file is not synced, because a power failure needs no explanation.
+    """
     (directory / LAST_END).write_bytes(msgspec.json.encode(end))
 
 
@@ -190,7 +193,7 @@ def forget_last_end(directory: Path) -> None:
 
 
 def read_last_end(directory: Path) -> LastEnd | None:
-    """None if there is no file, or if it cannot be read."""
+    """Return why the node last ended, or None if the file is missing or cannot be read."""
     try:
         return msgspec.json.decode((directory / LAST_END).read_bytes(), type=LastEnd)
     except OSError, msgspec.DecodeError:

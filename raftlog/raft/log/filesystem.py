@@ -40,7 +40,7 @@ class File(Protocol):
     """An open file. One thread writes at a time; `pread` may be called from any thread."""
 
     def pread(self, size: int, offset: int) -> bytes:
-        """Up to `size` bytes from `offset`; fewer only at the end of the file. Raises OSError."""
+        """Read up to `size` bytes from `offset`, and fewer only at the end of the file. Raises OSError."""
 
     def pwrite(self, data: Buffer, offset: int) -> None:
         """Write all of `data` at `offset`. On OSError, part of the data may have been written."""
@@ -82,13 +82,13 @@ class FileSystem(Protocol):
     def exists(self, path: str) -> bool: ...
 
     def free_space(self, path: str) -> int:
-        """The bytes that this user can still write on the disk of a directory."""
+        """Return the bytes that this user can still write on the disk of a directory."""
 
     def list_directory(self, path: str) -> list[str]:
-        """Names in the directory, sorted. Raises FileNotFoundError."""
+        """Return the names in the directory, sorted. Raises FileNotFoundError."""
 
     def rename(self, old: str, new: str) -> None:
-        """Atomically; replaces `new` if it exists."""
+        """Rename a file atomically, replacing `new` if it exists."""
 
     def remove(self, path: str) -> None: ...
 
@@ -193,7 +193,10 @@ class RealLock:
         _held_locks.add(self)
 
     def release(self, *, in_child: bool = False) -> None:
-        """A forked child only closes its copy of the descriptor, so that the parent keeps the lock."""
+        """Release the lock.
+
+        A forked child only closes its copy of the descriptor, so that the parent keeps the lock.
+        """
         descriptor, self._descriptor = self._descriptor, -1
         if descriptor >= 0:
             if not in_child:
@@ -229,7 +232,10 @@ def sync_file(descriptor: int) -> None:
 
 
 def _sync_data(descriptor: int) -> None:
-    """Like sync_file(), but skip metadata such as the modification time where the system can."""
+    """Make a file's contents durable.
+
+    Unlike sync_file(), skip metadata such as the modification time where the system can.
+    """
     if hasattr(os, "fdatasync") and not hasattr(fcntl, "F_FULLFSYNC"):
         os.fdatasync(descriptor)
     else:

@@ -16,7 +16,10 @@ WANTED: Final = "wanted"
 
 
 class Interest:
-    """The waiter uses this as a context manager, and the owner polls `is_shown()`. The directory must exist."""
+    """A signal that a process is waiting for a data directory's lock.
+
+    The waiter uses this as a context manager, and the owner polls `is_shown()`. The directory must exist.
+    """
 
     def __init__(self, directory: str | os.PathLike[str]) -> None:
         self._path = os.path.join(directory, WANTED)
@@ -52,6 +55,6 @@ class Interest:
 
 
 def _unlock_and_close(descriptor: int) -> None:
-    """Closing alone would leave the lock to a child that was forked meanwhile."""
+    """Unlock and close the file. Closing alone would leave the lock to a child that was forked meanwhile."""
     fcntl.flock(descriptor, fcntl.LOCK_UN)
     os.close(descriptor)

@@ -37,7 +37,7 @@ class LogStore(Protocol):
     def term_runs(self) -> list[TermRun]: ...
 
     def configuration_indices(self) -> list[int]:
-        """Indices of the CONFIGURATION entries held, ascending."""
+        """Return the indices of the CONFIGURATION entries held, ascending."""
 
     def append(self, batch: EntryBatch) -> None:
         """Write a batch whose first_index is last_index + 1. Raises DiskFull, StorageFailed, InvalidEntry."""
@@ -55,7 +55,10 @@ class LogStore(Protocol):
         """Start a new file, so that all entries so far become compactable. Raises DiskFull or StorageFailed."""
 
     def compactable_to(self, index: int) -> int:
-        """Highest index at or below `index` to which compacting frees disk space; base.index if there is none."""
+        """Return the highest index at or below `index` to which compacting frees disk space.
+
+        The result is base.index if there is none.
+        """
 
     def compact_to(self, base: LogBase) -> None:
         """Durably discard the entries up to base.index, and the files that contain nothing else.
@@ -84,6 +87,6 @@ class HardStateStore(Protocol):
     def load(self) -> HardState: ...
 
     def save(self, hard_state: HardState) -> None:
-        """Durable when it returns. Raises StorageFailed."""
+        """Save the hard state, which is durable on return. Raises StorageFailed."""
 
     def close(self) -> None: ...

@@ -51,7 +51,7 @@ class _FlushedFile(io.FileIO):
 
 
 def open_flushed(file: Path | int, mode: Literal["wb", "r+b"]) -> BinaryIO:
-    """Like open(), but flush the file while it is written."""
+    """Open a file that is flushed to disk in steps while it is written."""
     raw = _FlushedFile(file, mode)
     return io.BufferedRandom(raw) if raw.readable() else io.BufferedWriter(raw)
 

@@ -24,7 +24,7 @@ from raftlog.raft.log.slots import SlotFile, Slots
 
 
 class BaseRecord(msgspec.Struct, array_like=True, frozen=True):
-    """`oldest`: sequence of the oldest segment that is needed."""
+    """The stored base of the log. `oldest` is the sequence number of the oldest segment that is needed."""
 
     base: LogBase = NO_BASE
     oldest: int = 1

@@ -97,7 +97,7 @@ class Draft(msgspec.Struct, frozen=True):
 
 
 def sectors_for(body_bytes: int) -> int:
-    """Sectors of a record whose body has `body_bytes`."""
+    """Return the number of sectors in a record whose body has `body_bytes`."""
     return -(-(HEADER_BYTES + body_bytes) // SECTOR_DATA)
 
 
@@ -117,7 +117,7 @@ def encode_batch(batch: EntryBatch) -> list[Draft]:
 
 
 def _split(batch: EntryBatch) -> list[EntryBatch]:
-    """The batch in pieces of at most RECORD_BYTES of payload, or of one larger entry."""
+    """Split the batch into pieces of at most RECORD_BYTES of payload. A larger entry is a piece by itself."""
     pieces, start, size = [], batch.first_index, 0
     for index, payload in enumerate(batch.payloads, batch.first_index):
         if size and size + len(payload) > RECORD_BYTES:
@@ -175,7 +175,7 @@ def parse_header(sector: bytes, *, sequence: int, position: int) -> RecordHeader
 
 
 def is_whole(data: bytes) -> bool:
-    """Whether every sector of the record was written. Raises BadRecord if one is neither written nor zero."""
+    """Return whether every sector of the record was written. Raises BadRecord if one is neither written nor zero."""
     markers = data[MARKERS]
     expected = HEAD + REST * (len(markers) - 1)
     if markers == expected:
@@ -201,7 +201,7 @@ def body_of(header: RecordHeader, data: bytes) -> bytes:
 
 
 def runs_of(header: RecordHeader, body: bytes) -> list[Run]:
-    """The runs at the beginning of a batch's body. Raises BadRecord if they do not fit the header."""
+    """Return the runs at the beginning of a batch's body. Raises BadRecord if they do not fit the header."""
     runs = [Run._make(run) for run in _RUN.iter_unpack(body[: header.runs * _RUN.size])]
     if sum(map(_first_of, runs)) != header.entries:
         raise BadRecord(f"the record's runs do not add up to its {header.entries} entries")
@@ -209,7 +209,7 @@ def runs_of(header: RecordHeader, body: bytes) -> list[Run]:
 
 
 def decode_batch(header: RecordHeader, body: bytes) -> EntryBatch:
-    """The entries of a batch record, from its body. Raises BadRecord."""
+    """Decode the entries of a batch record from its body. Raises BadRecord."""
     runs = runs_of(header, body)
     lengths_start = header.runs * _RUN.size
     start = lengths_start + 4 * header.entries

@@ -77,7 +77,7 @@ class LogContents:
             self.configurations.pop()
 
     def since(self, index: int, last_index: int) -> tuple[list[TermRun], list[int]]:
-        """Term runs and configurations of the entries from `index` on, in a log that ends at `last_index`."""
+        """Return the term runs and configuration indices from `index` on, in a log that ends at `last_index`."""
         if index > last_index:
             return [], []
         number = bisect_right(self.term_runs, index, key=lambda run: run.first_index) - 1
@@ -87,7 +87,7 @@ class LogContents:
         return runs, self.configurations[bisect_left(self.configurations, index) :]
 
     def add_run(self, first_index: int, term: int) -> bool:
-        """Record that the entries from `first_index` on have `term`. Returns False if the term would decrease."""
+        """Record that the entries from `first_index` on have `term`. Return False if the term would decrease."""
         if not self.term_runs or self.term_runs[-1].term < term:
             self.term_runs.append(TermRun(first_index, term))
         return self.term_runs[-1].term == term
@@ -133,7 +133,10 @@ def load_log(filesystem: FileSystem, directory: str, *, writable: bool) -> Loade
 
 
 def load_base(filesystem: FileSystem, directory: str, *, writable: bool) -> tuple[BaseFile, list[tuple[int, int]]]:
-    """The log's base, and the segments as list_segments() has them. Raises LogDamaged if one is missing, OSError."""
+    """Open the log's base, and return it with the result of list_segments().
+
+    Raises LogDamaged if a segment is missing, or OSError.
+    """
     names = list_segments(filesystem, directory)
     if not names:
         raise damaged(directory, "the log has no segment files", entries="all")
@@ -252,7 +255,7 @@ def _check_succession(path: str, first_index: int, contents: LogContents) -> Non
 def _replay(scanner: Scanner, segment: OpenSegment, contents: LogContents) -> int:
     """Replay the newest segment.
 
-    Returns the sector up to which the segment was synced when its last record was written.
+    Return the sector up to which the segment was synced when its last record was written.
 
     Raises LogDamaged.
     """
@@ -278,7 +281,10 @@ def _damaged(segment: OpenSegment, position: int, what: str) -> Exception:
 
 
 def _replay_record(segment: OpenSegment, contents: LogContents, header: RecordHeader, body: bytes) -> None:
-    """Raises BadRecord if the record does not follow the ones before it."""
+    """Apply a batch or truncation record to the index of the log.
+
+    Raises BadRecord if the record does not follow the ones before it.
+    """
     last_index = segment.table.last_index
     if header.magic == TRUNCATION:
         if header.first_index > last_index + 1:

@@ -153,7 +153,7 @@ def _plan_cut(filesystem: FileSystem, plan: RepairPlan, needed: list[tuple[int, 
 
 
 def _count_before(records: list[RecordSeen], bad: list[Finding]) -> int:
-    """The number of records before the first damage. Damage of the first sector costs none of them."""
+    """Return the number of records before the first damage. Damage of the first sector costs none of them."""
     first_bad = min((finding.offset for finding in bad if finding.offset), default=1 << 62)
     return sum(record.header.position * SECTOR_BYTES < first_bad for record in records)
 

@@ -18,7 +18,10 @@ RUNNING: Final = "running"
 
 @contextmanager
 def marked_as_running(directory: Path) -> Iterator[None]:
-    """The file remains if the block raises. If it cannot be made, as on a full disk, a crash looks like a stop."""
+    """Keep a locked file in `directory` while the block runs, which shows that the node is running.
+
+    The file remains if the block raises. If it cannot be made, as on a full disk, a crash looks like a stop.
+    """
     path, new_path = directory / RUNNING, directory / f"{RUNNING}.new"
     with ExitStack() as opened:
         with suppress(OSError):

@@ -18,7 +18,7 @@ RUNSERVER: Final = "runserver"
 
 
 class RunserverLock:
-    """Used by one thread."""
+    """A file lock that shows that `runserver` runs the scheduled calls. Only one thread may use it."""
 
     def __init__(self, directory: Path) -> None:
         self._path = directory / RUNSERVER

@@ -57,7 +57,7 @@ class Scanner:
     def next_record(self) -> Record | None:
         """Read the record at `position` and advance past it.
 
-        Returns None if one of the record's sectors was never written.
+        Return None if one of the record's sectors was never written.
 
         `position` does not move at a footer, or when BadRecord is raised.
         """
@@ -104,7 +104,7 @@ class Scanner:
             yield self.sectors - 1, "the last sector's checksum is wrong"
 
     def nonzero_sectors(self, start: int, end: int) -> Iterator[tuple[int, bytes]]:
-        """(position, bytes) of each sector in the range that is not zero."""
+        """Yield the (position, bytes) of each sector in the range that is not zero."""
         for position in range(start, end, CHUNK_SECTORS):
             count = min(CHUNK_SECTORS, end - position)
             chunk = self._file.pread(count * SECTOR_BYTES, position * SECTOR_BYTES)
@@ -116,7 +116,7 @@ class Scanner:
                     yield position + number, sector
 
     def fetch(self, position: int, count: int) -> bytes:
-        """`count` sectors from `position`. This reads ahead, but not beyond `end`."""
+        """Return `count` sectors from `position`. This reads ahead, but not beyond `end`."""
         start = (position - self._chunk_position) * SECTOR_BYTES
         size = count * SECTOR_BYTES
         if start < 0 or start + size > len(self._chunk):

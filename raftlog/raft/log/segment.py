@@ -86,7 +86,7 @@ class BatchTable:
         self.last_index = last_index
 
     def cut(self, index: int) -> BatchTable:
-        """A copy without the entries from `index` on."""
+        """Return a copy without the entries from `index` on."""
         keep = bisect_left(self.firsts, index)
         return BatchTable(self.firsts[:keep], self.positions[:keep], self.sectors[:keep], index - 1)
 
@@ -102,7 +102,7 @@ class Segment:
     last_index: int
 
     def cut(self, index: int) -> Segment:
-        """The segment without the entries from `index` on."""
+        """Return the segment without the entries from `index` on."""
         if index > self.last_index:
             return self
         return replace(self, first_index=min(self.first_index, index), last_index=index - 1)
@@ -141,7 +141,7 @@ class OpenSegment:
         self.first_index = min(self.first_index, index)
 
     def has_room(self, sectors: int, batches: int, term_runs: int, configurations: int, spare: int) -> bool:
-        """Whether records of `sectors` fit, with a footer for them too, the last sector, and `spare` sectors."""
+        """Return whether records of `sectors` fit, leaving room for the footer, the last sector and `spare` sectors."""
         footer = footer_sectors(
             len(self.table.firsts) + batches, self.term_runs + term_runs, self.configurations + configurations
         )
@@ -194,7 +194,7 @@ def publish_segment(filesystem: FileSystem, directory: str, sequence: int, first
 
 
 def encode_seal(segment: OpenSegment, term_runs: list[TermRun], configurations: list[int]) -> tuple[bytes, bytes]:
-    """The footer's record and the last sector."""
+    """Return the two pieces that seal a segment: its footer record and its last sector."""
     table = segment.table
     numbers = array("Q", [number for run in term_runs for number in (run.first_index, run.term)] + configurations)
     body = _FOOTER.pack(segment.first_index, table.last_index, len(table.firsts), len(term_runs), len(configurations))
@@ -231,7 +231,7 @@ def check_first_sector(path: str, file: File, sequence: int, first_index: int) -
 
 
 def is_valid_last_sector(sector: bytes, sequence: int) -> bool:
-    """Whether the sector is the last sector of a sealed segment."""
+    """Return whether the sector is the last sector of a sealed segment."""
     return has_crc(sector) and _LAST.unpack_from(sector)[:2] == (_LAST_MAGIC, sequence)
 
 

@@ -219,7 +219,7 @@ class SegmentedLog:
             self._roll_over(self._next_sectors())
 
     def compactable_to(self, index: int) -> int:
-        """The end of the last sealed segment at or below `index`: only whole segments free disk space."""
+        """Return the end of the last sealed segment at or below `index`. Only whole segments free disk space."""
         last = [segment.last_index for segment in self._contents.sealed if segment.last_index <= index]
         return max([self.base.index, *last])
 
@@ -319,7 +319,7 @@ class SegmentedLog:
         return EntryBatch(first_index, runs, payloads).slice(first_index, first_index + max(fitting, 1) - 1)
 
     def _batches(self, view: View, index: int, last_index: int, bytes_left: int) -> Iterator[EntryBatch]:
-        """The entries from `index` to `last_index`, record by record, until `bytes_left` are used up."""
+        """Yield the entries from `index` to `last_index`, record by record, until `bytes_left` are used up."""
         segment: Segment | OpenSegment
         while index <= last_index:
             if index >= view.open.first_index:
@@ -341,7 +341,10 @@ class SegmentedLog:
                     break  # a footer also lists batches beyond `end`, which were cut off later
 
     def _open_sealed(self, segment: Segment) -> tuple[File, BatchTable]:
-        """The file of a sealed segment and its index. A few are cached. The file closes with its last reader."""
+        """Open a sealed segment, and return its file and its index.
+
+        A few are cached. The file closes with its last reader.
+        """
         file = self._filesystem.open(segment.path)
         return file, load_footer(segment.path, file, segment.sequence, segment.sectors).table
 

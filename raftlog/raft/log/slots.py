@@ -24,7 +24,7 @@ _CRC: Final = struct.Struct("<I")
 
 
 def with_crc(data: bytes) -> bytes:
-    """Whole sectors: `data`, zeros, and the checksum of both."""
+    """Pad `data` with zeros and append the checksum of both, so that the result fills whole sectors."""
     data += bytes(-(len(data) + _CRC.size) % SECTOR_BYTES)
     return data + _CRC.pack(crc32(data))
 
@@ -45,7 +45,7 @@ class Slots[Value]:
         self._decoder = msgspec.msgpack.Decoder(kind)
 
     def encode(self, sequence: int, value: Value) -> bytes:
-        """Raises ValueError if the value is too large for a slot."""
+        """Encode a value as the bytes of a slot. Raises ValueError if the value is too large for a slot."""
         body = msgspec.msgpack.encode(value)
         if len(body) > self.max_value_bytes:
             raise ValueError(
@@ -54,7 +54,7 @@ class Slots[Value]:
         return with_crc(_HEADER.pack(self._magic, sequence, len(body)) + body)
 
     def decode(self, slot: bytes) -> tuple[int, Value] | None:
-        """(sequence, value), or None if the slot is not valid."""
+        """Return the (sequence, value) in a slot, or None if the slot is not valid."""
         if len(slot) < SECTOR_BYTES:
             return None
         magic, sequence, length = _HEADER.unpack_from(slot)
@@ -79,7 +79,10 @@ class Slots[Value]:
         filesystem.sync_directory(directory)
 
     def read(self, path: str, file: File) -> list[tuple[int, Value] | None]:
-        """(sequence, value) of both slots, or None in place of one that is not valid. Raises LogDamaged, OSError."""
+        """Return the (sequence, value) of both slots, with None for one that is not valid.
+
+        Raises LogDamaged, OSError.
+        """
         size = file.size()
         if size != 2 * self.slot_bytes:
             raise damaged(path, f"the file has {size} bytes instead of {2 * self.slot_bytes}")

@@ -152,7 +152,10 @@ def open_for_reading(directory: str | os.PathLike[str], filesystem: FileSystem |
 
 
 def is_unused(disk: FileSystem, path: str) -> bool:
-    """Whether open_storage() would create the directory's files. Raises LogDamaged if only the metadata is missing."""
+    """Return whether open_storage() would create the directory's files.
+
+    Raises LogDamaged if only the metadata is missing.
+    """
     if disk.exists(f"{path}/{METADATA}"):
         return False
     if disk.exists(path):
@@ -189,7 +192,7 @@ def _leftovers(disk: FileSystem, path: str) -> list[str]:
 
 
 def _is_blank(disk: FileSystem, path: str) -> bool:
-    """Whether no record was ever written into the segment."""
+    """Return whether no record was ever written into the segment."""
     with contextlib.closing(disk.open(path)) as file:
         sectors = file.size() // SECTOR_BYTES
         return next(Scanner(file, 1, sectors).nonzero_sectors(1, sectors), None) is None
