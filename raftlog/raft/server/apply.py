@@ -111,7 +111,7 @@ class StateMachineThread:
         self._apply(batch)
 
     def _apply(self, batch: EntryBatch) -> None:
-        """Monitor: takes it."""
+        """Apply a batch of committed entries, and report their outcomes. Monitor: takes it."""
         first_index, last_index, applied = batch.first_index, batch.last_index, self._machine.last_applied
         self._set_status(f"applying entries {first_index}-{last_index}")
         # After a repair, the machine may be ahead of the log. No caller of this process waits for those entries.
@@ -134,7 +134,7 @@ class StateMachineThread:
             state.call_locked(lambda raft, now: raft.machine_is_at(raft.last_applied))
 
     def _on_installed(self, index: int, outcomes: list[Outcome]) -> None:
-        """Monitor: takes it."""
+        """Report that an installed snapshot has brought the database up to `index`. Monitor: takes it."""
         self._on_applied(index, outcomes)
         self._state.applied(index, outcomes)
         self._state.call_locked(lambda raft, now: setattr(raft, "transfer", NO_TRANSFER))

@@ -19,7 +19,10 @@ _SLICE_BYTES: Final = 64 << 10
 
 
 class ApplyPace:
-    """Monitor: held. Times are monotonic seconds, and only the state machine thread changes those of batches."""
+    """Decides when the state machine thread applies its next batch. Monitor: held.
+
+    Times are monotonic seconds, and only the state machine thread changes those of batches.
+    """
 
     def __init__(self, is_urgent: Callable[[bytes], bool] | None = None) -> None:
         self.max_entries = 0  # the maximum batch size, or 0 if batching saves nothing
@@ -37,11 +40,11 @@ class ApplyPace:
         self.began_at, self.ended_at = inf, now
 
     def is_delayed(self, now: float) -> bool:
-        """Whether a long batch explains why this node is behind."""
+        """Return whether a long batch explains why this node is behind."""
         return now - self.began_at >= LONG or now - self._long_ended_at < AFTER_LONG
 
     def has_urgent(self, log: RaftLog, after: int, up_to: int) -> bool:
-        """Whether one of the committed entries after index `after`, up to `up_to`, is urgent."""
+        """Return whether one of the committed entries after index `after`, up to `up_to`, is urgent."""
         if self.is_urgent is None:
             return False
         index = max(after, self._examined_index)
@@ -54,11 +57,11 @@ class ApplyPace:
         return self._urgent_index > after
 
     def due_at(self, count: int, *, is_awaited: bool) -> float:
-        """When to apply the `count` entries that are committed."""
+        """Return the time at which to apply the `count` entries that are committed."""
         return self.ends_at(count, is_awaited=is_awaited or self.is_eager)
 
     def ends_at(self, count: int, *, is_awaited: bool) -> float:
-        """When to stop adding to a batch that has `count` entries."""
+        """Return the time at which to stop adding to a batch that has `count` entries."""
         if is_awaited or count >= self.max_entries or self.ended_at < self.feed_is_read_until:
             return NOW
         return self.ended_at + WITHOUT_CALLERS

@@ -10,7 +10,10 @@ from raftlog.raft.server.table_marks import EVERYTHING
 
 @dataclass(frozen=True, slots=True)
 class EntryRules:
-    """The defaults suit a state machine without a database. The functions are thread-safe and do not block."""
+    """The functions through which the server examines a payload.
+
+    The defaults suit a state machine without a database. The functions are thread-safe and do not block.
+    """
 
     # Raises InvalidEntry for a payload that must not be appended.
     check_entry: Callable[[bytes], object] = client_header

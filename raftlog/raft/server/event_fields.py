@@ -29,7 +29,7 @@ FIELD_OF: Final = {
 
 
 def name_of(event: type[Event]) -> str:
-    """`BecameLeader` is "became_leader"."""
+    """Return the name of an event for logging, such as "became_leader" for `BecameLeader`."""
     return re.sub(r"(?<!^)(?=[A-Z])", "_", event.__name__).lower()
 
 

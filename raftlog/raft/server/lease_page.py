@@ -43,7 +43,9 @@ NO_LEASE: Final = ReadLease()
 
 
 class LeasePage:
-    """Only the node writes the lease, inside its monitor. Any thread of any process may read the lease.
+    """A page of shared memory that holds a host's read lease.
+
+    Only the node writes the lease, inside its monitor. Any thread of any process may read the lease.
 
     `descriptor` is from new_descriptor(), and the caller closes it. With -1, only this process can use the
     page.

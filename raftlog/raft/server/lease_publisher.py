@@ -28,7 +28,10 @@ _SLICE_BYTES: Final = 1 << 20
 
 
 class LeasePublisher:
-    """Call note_demand() before, and publish() after, each Raft.take_ready()."""
+    """Writes the core's read lease to the LeasePage.
+
+    Call note_demand() before, and publish() after, each Raft.take_ready().
+    """
 
     def __init__(self, raft: Raft, monotonic: Callable[[], float], rules: EntryRules = DEFAULT_RULES) -> None:
         self._raft = raft
@@ -64,7 +67,10 @@ class LeasePublisher:
         self.publish(self._raft.latest_now)
 
     def publish(self, now: float) -> None:
-        """Call this before anything is sent that acknowledges or commits an entry, or gives up the lease."""
+        """Write the current lease to the page, if it has changed.
+
+        Call this before anything is sent that acknowledges or commits an entry, or gives up the lease.
+        """
         if now < (until := lease_expiry(self._raft)):
             self._update_marks()
             marks, version, epoch = self._marks, self._schema_version, self._raft.leader_epoch

@@ -31,7 +31,7 @@ Impairment = Literal["damaged", "database_unavailable", "commits_fail", "busy", 
 
 
 class LogWriter:
-    """The base of ConsensusState.
+    """The base of ConsensusState, which writes the log and tracks the health of the disk.
 
     The monitor protects all fields, and write() changes some of them outside the monitor.
     """
@@ -121,11 +121,14 @@ class LogWriter:
         return now
 
     def begin_sync(self) -> None:
-        """This thread is about to write inside the monitor. Monitor: held."""
+        """Record that this thread is about to write to disk inside the monitor. Monitor: held."""
         self.sync_began_at = self.monitor.monotonic()
 
     def end_sync(self) -> None:
-        """Monitor: held."""
+        """Record the end of the write that begin_sync() announced, and extend the timeouts if it was slow.
+
+        Monitor: held.
+        """
         now = self.monitor.monotonic()
         seconds, self.sync_began_at = now - self.sync_began_at, inf
         if seconds > self.raft.settings.tolerated_delay:
@@ -134,7 +137,7 @@ class LogWriter:
             self.count_arrivals()  # or this server would help to depose a leader that it has not had time to hear
 
     def must_wait(self, messages: Iterable[PeerMessage]) -> bool:
-        """Whether these messages must wait until the log's writer has finished. Monitor: held.
+        """Return whether these messages must wait until the log's writer has finished. Monitor: held.
 
         AppendEntries may truncate or append (rule: one disk writer). A message with a newer term causes a sync inside
         the monitor, which would block every thread if the disk is stalled.
@@ -147,7 +150,7 @@ class LogWriter:
         return any(isinstance(message, AppendEntries) for message in messages)
 
     def is_abandoned(self, message: PeerMessage, now: float) -> bool:
-        """Whether this request is for a pre-vote, and its sender has gone silent while it waited. Monitor: held.
+        """Return whether this is a pre-vote request whose sender has gone silent while it waited. Monitor: held.
 
         A live sender asks again in every heartbeat interval. A grant would make this server wait for one that is gone.
         """
@@ -155,7 +158,7 @@ class LogWriter:
         return is_pre_vote and now - self.arrivals.get(message.sender, now) > self._election_timeout
 
     def take_log_work(self) -> UnstableEntries | None:
-        """The next work for the log's writer. Monitor: held."""
+        """Take the next work for the log's writer, beginning with any that has failed. Monitor: held."""
         work, self.unwritten = self.unwritten, None
         return work or self.raft.take_unstable()
 
@@ -204,7 +207,7 @@ class LogWriter:
         self.raft.set_ineligible(self.disk_stalled, now)
 
     def write(self, work: UnstableEntries) -> bool:
-        """Reset or truncate, then append and sync. Returns False if the disk is full. Raises StorageFailed.
+        """Reset or truncate, then append and sync. Return False if the disk is full. Raises StorageFailed.
 
         Monitor: held on a follower. Not held by a thread that has set log_writer_busy.
         """

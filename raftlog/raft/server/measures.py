@@ -43,13 +43,13 @@ class StageTimer:
         self._counted_to = 0  # entries up to this index are counted
 
     def reached(self, after: int, index: int, now: float) -> None:
-        """The stage begins for the entries after `after` up to `index` (inclusive)."""
+        """Record that the entries after index `after`, up to and including `index`, have entered the stage."""
         if not self._pending:
             self._counted_to = max(self._counted_to, after)
         self._pending.append((index, now))
 
     def passed(self, index: int, now: float) -> None:
-        """The stage is over for entries up to `index` (inclusive)."""
+        """Record that the entries up to and including `index` have left the stage, and count their times."""
         pending = self._pending
         while pending and pending[0][0] <= index:
             last, began = pending.popleft()
@@ -89,7 +89,7 @@ class Measures:
             self.apply.reached(ready.committed[0] - 1, ready.committed[-1], now)
 
     def as_data(self) -> Mapping[str, Any]:
-        """Stage -> its histogram, as plain data."""
+        """Return the histogram of each stage, as plain data."""
         stages = {"total": self.total, "sync": self.sync}
         stages |= {"commit": self.commit.histogram, "apply": self.apply.histogram}
         return {name: histogram.as_data() for name, histogram in stages.items()}

@@ -79,7 +79,10 @@ class Peer:
         return [(self._send,)] if self._due else []
 
     def _collect(self, now: float) -> tuple[list[PeerMessage], FetchEntries | None]:
-        """Monitor: held."""
+        """Return the messages that are due to this peer, and any entries that must first be read from disk.
+
+        Monitor: held.
+        """
         state = self._state
         messages: list[PeerMessage] = []
         while len(messages) < MAX_MESSAGES:
@@ -124,7 +127,7 @@ class Peer:
                 return
 
     def _send_slowly(self, rest: Callable[[], None] | None, fetch: FetchEntries | None, set_status: SetStatus) -> None:
-        """Body of a thread that waits for the peer or the disk. Monitor: takes it."""
+        """Send in a separate thread, which may wait for the peer or the disk. Monitor: takes it."""
         try:
             if rest is not None:
                 set_status("sending")
@@ -157,7 +160,7 @@ class Peer:
         return [message] if message is not None and not isinstance(message, FetchEntries) else []
 
     def next_deadline(self) -> float:
-        """When take() has something without further input. Monitor: held."""
+        """Return the time at which take() has something to send without further input. Monitor: held."""
         is_waiting = self.connected and self._due is None
         return self._state.raft.next_deadline(self.peer) if is_waiting else inf
 
@@ -206,7 +209,10 @@ class Peer:
         return True
 
     def _log_failure(self, error: Exception, reason: str) -> None:
-        """A peer that is down is routine, but a name that does not resolve can keep a new cluster from ever forming."""
+        """Log a failure to connect, as a warning if the peer's name does not resolve.
+
+        A peer that is down is routine, but a name that does not resolve can keep a new cluster from ever forming.
+        """
         node_id = self._state.raft.node_id
         if isinstance(error, socket.gaierror):
             logger.warning(

@@ -80,7 +80,9 @@ class CallRefusal(msgspec.Struct, array_like=True, frozen=True):
 
 
 class ForwardResponse(Message, frozen=True, tag="fpr"):
-    """If there is a `reason` ("not_leader", "overloaded", …), nothing was appended or queued.
+    """The leader's response to ForwardProposals.
+
+    If there is a `reason` ("not_leader", "overloaded", …), nothing was appended or queued.
 
     `first_index` is 0 in that case, and also if all payloads were calls for the leader's worker.
     """
@@ -107,7 +109,10 @@ PeerMessage = RaftMessage | ForwardProposals | ForwardResponse | HooksNotice | C
 
 
 class StateMachine(Protocol):
-    """Called by the state machine thread, outside the monitor. Any thread may call stop() and read `last_applied`."""
+    """Applies committed entries to a database.
+
+    Called by the state machine thread, outside the monitor. Any thread may call stop() and read `last_applied`.
+    """
 
     # The maximum number of entries per apply() call.
     max_entries: int
@@ -122,7 +127,7 @@ class StateMachine(Protocol):
         """Apply all entries of `batch` (which starts at last_applied + 1) in order, exactly once.
 
         The method may also apply later entries from ApplyProgress.next_entries().
-        Returns an outcome for each client entry. Blocks and retries while the database is unavailable.
+        Return an outcome for each client entry. Block and retry while the database is unavailable.
         Raises ApplyStopped if this node cannot apply an entry: nothing from that entry on has then been applied.
         """
 
@@ -139,10 +144,13 @@ class ApplyProgress:
     """
 
     def note_visible(self, index: int, outcomes: list[Outcome], epoch: int) -> None:
-        """Queries see the rows up to `index`, and the callers of `outcomes` may be answered. See Raft.note_visible."""
+        """Record that queries see the rows up to `index`, and answer the callers of `outcomes`.
+
+        See Raft.note_visible.
+        """
 
     def next_entries(self, index: int) -> EntryBatch | None:
-        """Wait for entries after `index` that may join the open batch. None: the batch's metadata is due."""
+        """Wait for entries after `index` that may join the open batch. Return None once the batch's metadata is due."""
         return None
 
 
@@ -153,7 +161,7 @@ class MaintenanceHooks:
     """Keeps a state machine in sync with its database, if any. Called by the machine's thread, outside the monitor."""
 
     def notice_other_writers(self) -> None:
-        """Called between batches. Raises DatabaseReplaced if the database is not the one that apply() wrote."""
+        """Check between batches that the database is still the one that apply() wrote. Raises DatabaseReplaced."""
 
     def recover(self, error: DatabaseReplaced) -> int:
         """Reopen the replaced database, and return the index of the last entry applied to it.
@@ -163,7 +171,7 @@ class MaintenanceHooks:
         raise error
 
     def caught_up(self) -> None:
-        """Called when all known committed entries are applied, for the first time since startup or recover()."""
+        """React once all known committed entries are applied, for the first time since startup or recover()."""
 
     @property
     def has_snapshot(self) -> bool:
@@ -212,9 +220,9 @@ class PeerChannel(Protocol):
     def start_sending(
         self, messages: Sequence[PeerMessage], urgent: Callable[[], Sequence[PeerMessage]]
     ) -> Callable[[], None] | None:
-        """Like send(), but never blocks. Returns None if the socket accepted everything.
+        """Send the messages as far as that is possible without blocking. Return None if the socket accepted everything.
 
-        Otherwise, returns a blocking function that sends the rest, which must be called before anything else is sent.
+        Otherwise, return a blocking function that sends the rest, which must be called before anything else is sent.
         """
 
     def close(self) -> None:
@@ -230,7 +238,7 @@ class Sender(Protocol):
         """Return the call that sends everything that is due, to run outside the monitor. Monitor: held."""
 
     def next_deadline(self) -> float:
-        """When take() has something without further input. Monitor: held."""
+        """Return the time at which take() has something to send without further input. Monitor: held."""
 
 
 # Peer id -> the channel to that peer.
@@ -280,7 +288,10 @@ class Proposer(Protocol):
         """
 
     def note_hooks_ended(self, key: bytes) -> None:
-        """For the worker: tell the caller of the call `key`, on any host, to stop waiting. Does not wait or raise."""
+        """Tell the caller of the call `key`, on any host, that its hooks have ended.
+
+        Only the worker calls this. It does not wait or raise.
+        """
 
     def read(self, timeout: float, done: Callable[[int, str], None], *, accepts_lease: bool = False) -> None:
         """Ask for an index that is safe to read at. Does not wait.
@@ -293,7 +304,10 @@ class Proposer(Protocol):
         """
 
     def confirm_primary(self, timeout: float, done: Callable[[int, str], None]) -> None:
-        """Like read(), but do not wait for this host's rows, and pass Raft.leader_epoch instead of an index.
+        """Ask for the epoch in which the leader is PostgreSQL's primary.
+
+        This works like read(), but does not wait for this host's rows, and passes Raft.leader_epoch instead of an
+        index.
 
         Only PostgreSQL's transactions call this. The epoch 0 is always a safe answer (rule: primary first).
         """
@@ -301,8 +315,8 @@ class Proposer(Protocol):
     def cluster_time(self, timeout: float) -> int:
         """Return the node's estimate of the cluster's present time, in microseconds since the epoch.
 
-        Returns 0 if the node has yet to hear from a leader. Waits for the node for up to `timeout` seconds, and then
-        raises NodeUnavailable.
+        Return 0 if the node has yet to hear from a leader. Raises NodeUnavailable after waiting for the node for
+        `timeout` seconds.
         """
 
     def read_lease(self) -> ReadLease | None:
@@ -318,7 +332,7 @@ class Proposer(Protocol):
         """Release the write lock, or stop waiting for it. Does not wait."""
 
     def allocate_keys(self, key_request: KeyRequest, timeout: float) -> AllocatedKeys | None:
-        """Wait for keys from the leader's sequence. Returns None on timeout. Raises NodeUnavailable."""
+        """Wait for keys from the leader's sequence. Return None on timeout. Raises NodeUnavailable."""
 
     # Members with a default
 

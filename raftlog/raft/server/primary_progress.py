@@ -14,7 +14,10 @@ from raftlog.raft.server.deferred import run
 
 
 class PrimaryProgress(ports.ApplyProgress):
-    """Called by the state machine thread. Monitor: takes it, in every method."""
+    """Passes the progress of PostgreSQL's state machine on to the node.
+
+    Called by the state machine thread. Monitor: takes it, in every method.
+    """
 
     def __init__(self, get_state: Callable[[], ConsensusState]) -> None:
         self._get_state = get_state  # the state machine is made before the server

@@ -6,7 +6,10 @@ from msgspec import Struct
 
 
 class ProblemCode(StrEnum):
-    """The values are sent in a node's status. All but NO_LEADER name a condition of `raft status`."""
+    """The kinds of problem that keep a node from working normally.
+
+    The values are sent in a node's status. All but NO_LEADER name a condition of `raft status`.
+    """
 
     NO_LEADER = "no_leader"
     CLUSTER_REPLACED = "cluster_replaced"
@@ -58,7 +61,10 @@ class FailureGroup(Struct, frozen=True):
 
 
 class Problem(Struct, frozen=True, omit_defaults=True):
-    """`code` is a ProblemCode or a WarningCode, or one that only a newer node knows."""
+    """A problem or warning in a node's status.
+
+    `code` is a ProblemCode or a WarningCode, or one that only a newer node knows.
+    """
 
     code: str
     text: str

@@ -133,7 +133,7 @@ class Proposals:
 
         The caller has checked that the payloads are well-formed (rule: malformed entries).
         `resent` has the keys of those that an earlier process of this node may have placed.
-        Returns the calls for the ones that are rejected immediately. Every other payload gets one outcome later.
+        Return the calls for the ones that are rejected immediately. Every other payload gets one outcome later.
         """
         refused: DeferredCalls = []
         fresh: list[bytes] = []
@@ -173,7 +173,7 @@ class Proposals:
         """Append another node's proposals, if this server leads.
 
         `malformed` has the reason for each of them that is not well-formed, by key.
-        Returns None if the write lock holds some of them back, in which case append_held_back() responds later.
+        Return None if the write lock holds some of them back, in which case append_held_back() responds later.
         Also returns None if the response waits for the outcomes.
         """
         if malformed:
@@ -197,7 +197,7 @@ class Proposals:
         return None
 
     def _partition(self, payloads: list[bytes]) -> tuple[list[bytes], list[bytes]]:
-        """Returns the payloads that may be appended now, and the ones that the write lock holds back."""
+        """Return the payloads that may be appended now, and the ones that the write lock holds back."""
         if not self._locks.is_closed or self._raft.role is not Role.LEADER:
             return payloads, []
         passing: list[bytes] = []
@@ -254,7 +254,7 @@ class Proposals:
     def _queue_calls(
         self, payloads: list[bytes], peer: str, callers: Mapping[bytes, Caller], now: float
     ) -> dict[bytes, CallRefusal]:
-        """Queue the calls of `peer`, or of this node if that is "". Returns the refused ones (rule: overload)."""
+        """Queue the calls of `peer`, or of this node if that is "". Return the refused ones (rule: overload)."""
         refusals = {}
         for payload in filter(self._is_call, payloads):
             deadline, has_resent = callers.get(payload[KEY], Caller(now))
@@ -278,7 +278,7 @@ class Proposals:
     def append_held_back(self, now: float) -> tuple[list[ForwardResponse], DeferredCalls]:
         """Append the payloads that are no longer held back, and refuse any that were held back for too long.
 
-        Returns the responses to peers and the calls for local callers.
+        Return the responses to peers and the calls for local callers.
         """
         responses: list[ForwardResponse] = []
         answered: DeferredCalls = []
@@ -329,7 +329,7 @@ class Proposals:
         return list(answered.items())
 
     def is_committed(self, key: bytes) -> bool:
-        """Whether this proposal is committed, and only waits for the state machine thread to apply the entry."""
+        """Return whether this proposal is committed, and only waits for the state machine thread to apply its entry."""
         raft, waiter = self._raft, self.waiters.get(key)
         if waiter is None or raft.lacks_database:
             return False
@@ -389,7 +389,7 @@ class Proposals:
         self._place([key for key, waiter in self.waiters.items() if waiter.placed_with != place], now)
 
     def take_forward(self, peer: str, now: float) -> ForwardProposals | None:
-        """The proposals to send to `peer` now, if that peer leads.
+        """Take the proposals to send to `peer` now, or return None if there are none or that peer does not lead.
 
         Calls and entries have separate messages, because the write lock may delay the response only for the entries.
         """
@@ -553,7 +553,7 @@ class Proposals:
             self.waiters[key].placed_with = None if key in self._refusals else (raft.leader_id, raft.current_term)
 
     def _append_own(self, keys: list[bytes], now: float) -> bool:
-        """Append the proposals that the write lock does not hold back. Returns False if all must wait."""
+        """Append the proposals that the write lock does not hold back. Return False if all must wait."""
         passing, held_back = self._partition([self.waiters[key].payload for key in keys])
         if passing:
             try:

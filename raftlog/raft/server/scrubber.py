@@ -74,7 +74,7 @@ class Scrubber(Component):
             delay = max(0.0, PASS_INTERVAL - seconds)
 
     def _pass(self, set_status: Callable[[str], None]) -> bool:
-        """Read everything once. False if the scrubber was asked to stop."""
+        """Read and verify everything once. Return False if the scrubber was asked to stop."""
         filesystem, directory, end = self._storage.filesystem, self._storage.directory, self._storage.log.durable_end
         self._read_bytes, self._total_bytes = 0, total_bytes(filesystem, directory, end)
         found: list[Finding] = []

@@ -173,7 +173,7 @@ class RaftServer(ports.Proposer):
     def stop(self, timeout: float) -> list[str]:
         """Transfer leadership, fail the waiting calls, and end all threads within `timeout` seconds.
 
-        Returns the names of the threads that did not end in time. Monitor: must not be held.
+        Return the names of the threads that did not end in time. Monitor: must not be held.
         """
         deadline = self.state.monitor.monotonic() + timeout
         if not self.failed.is_set():
@@ -242,7 +242,7 @@ class RaftServer(ports.Proposer):
             return self._best_successor()
 
     def _best_successor(self) -> str:
-        """Monitor: held."""
+        """Return the connected voter that should lead next, or "" if there is none. Monitor: held."""
         connected = [node_id for node_id, peer in self.peers.items() if peer.connected]
         return self.state.raft.best_successor(self.state.monitor.monotonic(), connected)
 
@@ -288,7 +288,7 @@ class RaftServer(ports.Proposer):
     def serve(
         self, peer_id: str, messages: Sequence[PeerMessage], arrived_at: float, reply: Callable[[PeerMessage], None]
     ) -> bool:
-        """Handle a peer's authenticated requests in order. Returns False if the peer is not a member.
+        """Handle a peer's authenticated requests in order. Return False if the peer is not a member.
 
         `arrived_at` is the time of utils.clock.monotonic(). Any thread may call `reply`, any number of times. Raises
         StorageFailed, which ends the node. Monitor: takes it.
@@ -308,7 +308,7 @@ class RaftServer(ports.Proposer):
             wake()
 
     def knows(self, node_id: str) -> bool:
-        """Whether this node accepts messages from `node_id` (see Raft.knows). Monitor: takes it."""
+        """Return whether this node accepts messages from `node_id` (see Raft.knows). Monitor: takes it."""
         if node_id in self.peers:
             return True
         with self.state.monitor:
@@ -353,7 +353,7 @@ class RaftServer(ports.Proposer):
             self.state.propose(proposals)
 
     def _callers_main(self, set_status: SetStatus) -> None:
-        """Body of the thread that enters the monitor for callers in this process, so that they do not wait."""
+        """Run the thread that enters the monitor for callers in this process, so that they do not wait."""
         set_status("waiting for calls")
         while (call := self._calls.get()) is not None:
             set_status("serving a caller")
@@ -361,7 +361,7 @@ class RaftServer(ports.Proposer):
             set_status("waiting for calls")
 
     def propose_here(self, proposals: list[ports.Proposal], resent: Container[bytes] = ()) -> None:
-        """Like propose(), but in the calling thread, which may block and may call `done` itself.
+        """Submit proposals in the calling thread. Unlike propose(), this may block and may call `done` itself.
 
         Monitor: takes it.
         """
@@ -430,7 +430,10 @@ class RaftServer(ports.Proposer):
     def read_here(
         self, timeout: float, done: ReadDone, *, accepts_lease: bool = False, is_for_primary: bool = False
     ) -> None:
-        """Like read(), but in the calling thread, which may block and may call `done` itself. Monitor: takes it."""
+        """Ask for a read index in the calling thread.
+
+        Unlike read(), this may block and may call `done` itself. Monitor: takes it.
+        """
         self._refuse_if_stopping()
         deadline = self.state.monitor.monotonic() + timeout
         self.state.read(deadline, done, accepts_lease=accepts_lease, is_for_primary=is_for_primary)

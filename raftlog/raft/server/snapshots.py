@@ -24,7 +24,10 @@ POLL_INTERVAL: Final = 0.1  # seconds between checks whether the log-sync thread
 
 
 def base_at(state: ConsensusState, index: int) -> LogBase:
-    """Like Raft.base_at(), with the exact log time. Raises ValueError, IndexError. Monitor: takes it."""
+    """Return the result of Raft.base_at(), with the exact log time.
+
+    Raises ValueError, IndexError. Monitor: takes it.
+    """
     with state.monitor:
         base, log = state.raft.base_at(index), state.raft.log
         if index == log.base.index or index >= log.window_first:
@@ -36,7 +39,10 @@ def base_at(state: ConsensusState, index: int) -> LogBase:
 
 
 def describe(state: ConsensusState, index: int, term: int) -> LogBase:
-    """The log's base for a snapshot that ends with this entry. Raises ValueError, IndexError. Monitor: takes it."""
+    """Return the log's base for a snapshot that ends with this entry.
+
+    Raises ValueError, IndexError. Monitor: takes it.
+    """
     base = base_at(state, index)
     if base.term != term:
         raise ValueError(
@@ -61,7 +67,7 @@ def report(state: ConsensusState, transfer: Transfer) -> None:
 def restore(state: ConsensusState, base: LogBase) -> bool:
     """Restore a durable snapshot that ends with `base`, and wait until the log on disk continues from that base.
 
-    Returns False if the node is stopping. Raises ValueError if the snapshot is unusable. Monitor: takes it.
+    Return False if the node is stopping. Raises ValueError if the snapshot is unusable. Monitor: takes it.
     """
     state.call_locked(lambda raft, now: raft.restore_snapshot(base, now))
     with state.monitor:
@@ -73,7 +79,7 @@ def restore(state: ConsensusState, base: LogBase) -> bool:
 def compact(state: ConsensusState, index: int) -> int:
     """Remove the log's entries up to `index`, or fewer if some are still needed.
 
-    Returns the index of the new base. 0: nothing was removed. Raises StorageFailed.
+    Return the index of the new base. 0: nothing was removed. Raises StorageFailed.
     Monitor: takes it; the files are removed outside.
     """
     with state.monitor:
@@ -135,7 +141,7 @@ def _wait_for_writer(state: ConsensusState) -> None:
 
 
 def _write(state: ConsensusState, write: Callable[[], None]) -> bool:
-    """Write as the log's writer, and then release the log. Returns False if the disk is full."""
+    """Write as the log's writer, and then release the log. Return False if the disk is full."""
     succeeded = True
     try:
         write()

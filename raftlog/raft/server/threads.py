@@ -84,7 +84,7 @@ class NodeThread:
         return clock.monotonic() - self.since if self._is_busy else 0.0
 
     def join(self, timeout: float) -> bool:
-        """Wait at most `timeout` seconds. Returns whether the thread has ended."""
+        """Wait at most `timeout` seconds. Return whether the thread has ended."""
         if self._thread.ident is not None and self._thread is not threading.current_thread():
             self._thread.join(max(0.0, timeout))
         return not self._thread.is_alive()

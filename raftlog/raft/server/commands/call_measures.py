@@ -11,7 +11,7 @@ RECENT: Final = 10.0  # seconds for which congestion and its cause are remembere
 
 
 class CallMeasures:
-    """Everything is counted by the name of the command, since the node has started."""
+    """The outcomes, waits and durations of calls since the node has started, by the name of the command."""
 
     def __init__(self) -> None:
         self.outcomes: Counter[tuple[str, str]] = Counter()  # (command, outcome) -> calls

@@ -151,7 +151,7 @@ class CallQueue:
         lane.length += 1
 
     def note_write(self, now: float) -> None:
-        """On SQLite, a transaction was appended. It competes with the worker for the write lock."""
+        """Record that a SQLite transaction was appended, which competes with the worker for the write lock."""
         if not self._batch:
             self._lanes.slow_pause.note_other_work(now)
 
@@ -173,7 +173,10 @@ class CallQueue:
         return batch
 
     def _candidates(self, now: float) -> list[Call]:
-        """Calls that are known to end quickly go first and by themselves, so that no other call rolls them back."""
+        """Return the calls that may be in the next batch, in order.
+
+        Calls that are known to end quickly go first and by themselves, so that no other call rolls them back.
+        """
         ending: list[Call] = []
         waiting: defaultdict[Lane, list[Call]] = defaultdict(list)
         for each in self._calls.values():
@@ -193,7 +196,7 @@ class CallQueue:
         return min((each.call for each in self._calls.values()), key=lambda call: call.deadline).give_up_at
 
     def next_retry(self, now: float) -> float:
-        """Return when take() may return the calls that it holds back at the moment, or inf."""
+        """Return the time at which take() may return the calls that it holds back at the moment, or inf."""
         times = [self._blocked_pause.until, self._lanes.slow_pause.until]
         times += [each.call.not_before for each in self._calls.values()]
         times += [call.give_up_at for call in self.blocked()]
@@ -255,7 +258,7 @@ class CallQueue:
                 each.call = replace(each.call, blocker=blocked.call.blocker)
 
     def _pause_blocked_calls(self, report: Report, now: float) -> None:
-        """After a wait for a lock, give as much time to the calls that need not wait."""
+        """Pause the blocked calls after a wait for a lock, so that the calls that need not wait get as much time."""
         first_key = next(iter(self._batch))
         blocker = next((call.blocker for call in report.calls if call.key == first_key), "")
         waited = report.lock_waits.get(first_key, 0.0)

@@ -21,7 +21,7 @@ class EntryWatch:
         self._examined_index = after
 
     def advance(self, raft: Raft, index: int) -> None:
-        """The database now shows the entries up to `index`."""
+        """Examine the entries up to `index`, which the database now shows, and call `on_match()` if one may match."""
         examined, self._examined_index = self._examined_index, max(self._examined_index, index)
         while examined < index and raft.role is Role.LEADER:
             batch = raft.log.slice(examined + 1, index, _SLICE_BYTES)  # None if it is not in memory

@@ -53,7 +53,10 @@ class RecentMean:
         self.value = max(latest, self._mean_of(samples[-SHORT_WINDOW:]), self._mean_of(samples))
 
     def expire(self, now: float) -> None:
-        """After an idle period, keep the value only as a guess, which the next sample replaces."""
+        """Discard the samples after an idle period.
+
+        The value remains only as a guess, which the next sample replaces.
+        """
         if self._samples and self._samples[-1].taken_at < now - MAX_SAMPLE_AGE:
             self._samples.clear()
 
@@ -132,7 +135,10 @@ class Lanes:
         return [self.system, *self._of_commands.values()]
 
     def expected_wait(self, lane: Lane) -> float:
-        """While the calls in `lane` run, every other lane gets as much time, if it can use that."""
+        """Estimate the seconds until the calls in `lane` have run.
+
+        Meanwhile every other lane gets as much time, if it can use that.
+        """
         own = self._backlog(lane)
         return sum(min(self._backlog(each), own) for each in self._all() if each.length)
 
