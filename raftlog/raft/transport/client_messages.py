@@ -42,7 +42,10 @@ class Outcomes(msgspec.Struct, array_like=True, frozen=True, tag="o"):
 
 
 class RequestAnswer(msgspec.Struct, array_like=True, frozen=True, tag="a"):
-    """`result` is msgpack. If the request failed, `error` is the exception's class name and `text` its message."""
+    """A node's answer to a Request.
+
+    `result` is msgpack. If the request failed, `error` is the exception's class name and `text` its message.
+    """
 
     request_id: int
     result: bytes

@@ -28,7 +28,9 @@ type ClientTls = Callable[[], ssl.SSLContext]
 
 
 class Connection[T](MessageSocket[T]):
-    """Call open() once, then send() and receive(). Any thread may call close() at any time.
+    """An authenticated connection to a node, which this side opens.
+
+    Call open() once, then send() and receive(). Any thread may call close() at any time.
 
     One thread must keep calling receive(), which ends a silent WebSocket, and with it a send() that is blocked.
     """
@@ -40,7 +42,10 @@ class Connection[T](MessageSocket[T]):
         client_tls: ClientTls,
         silence_timeout: float = SILENCE_TIMEOUT,
     ) -> None:
-        """`client_tls` is only called for a wss:// address. Raises ValueError if `address` cannot be parsed."""
+        """Prepare a connection to `address`, without opening it.
+
+        `client_tls` is only called for a wss:// address. Raises ValueError if `address` cannot be parsed.
+        """
         self._target = Target.parse(address)
         # A full buffer proves nothing about a WebSocket, because a slow link frees it in large and rare steps.
         super().__init__(None, SEND_TIMEOUT if self._target.scheme == "unix" else inf)
@@ -125,7 +130,10 @@ class Connection[T](MessageSocket[T]):
             ) from error
 
     def _connect(self, deadline: float) -> socket.socket:
-        """Give each address a share of the remaining time, so that an unresponsive one cannot use up all the time."""
+        """Return a socket that is connected to the first of the target's addresses that accepts.
+
+        Give each address a share of the remaining time, so that an unresponsive one cannot use up all the time.
+        """
         error: OSError | None = None
         addresses = self._target.sockets()
         for tried, (family, address) in enumerate(addresses):

@@ -15,7 +15,7 @@ from raftlog.raft.transport.client import NodeSilent
 
 
 class FailureCause(StrEnum):
-    """The values are sent between nodes."""
+    """Why a connection failed. The values are sent between nodes."""
 
     REFUSED = "refused"  # the host responds, but nothing listens on the port
     NO_ROUTE = "no_route"  # the host does not respond, or its name does not resolve
@@ -28,7 +28,7 @@ class FailureCause(StrEnum):
 
 
 class ConnectionFailure(Struct, frozen=True):
-    """`cause` is a FailureCause, or one that only a newer node knows."""
+    """A failure to reach a node. `cause` is a FailureCause, or one that only a newer node knows."""
 
     cause: str
     text: str

@@ -242,18 +242,18 @@ class RaftConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
     # Hooks for subclasses
 
     def on_open(self, flush: Callable[[], None]) -> Outbox:
-        """Called after the handshake. Returns the connection's outbox."""
+        """Set up the connection after the handshake, and return its outbox."""
         raise NotImplementedError
 
     def on_arrival(self, messages: Sequence[Any], arrived_at: float) -> None:
-        """Called before messages are handed to the service thread. May raise FrameRefused."""
+        """Examine messages before they are handed to the service thread. May raise FrameRefused."""
 
     def serve(self, messages: Sequence[Any], arrived_at: float) -> None:
         """Handle messages on the service thread. May raise FrameRefused."""
         raise NotImplementedError
 
     def on_end(self) -> None:
-        """Called after the service thread has handled the last message."""
+        """Clean up after the service thread has handled the last message."""
 
 
 class PeerConsumer(RaftConsumer):

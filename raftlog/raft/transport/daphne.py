@@ -106,7 +106,7 @@ class DaphneServer(PromptServer):
             super().stop()
 
     def _listen(self) -> None:
-        """Called by Daphne once its factories exist, before the reactor runs."""
+        """Open the listening socket. Daphne calls this once its factories exist, before the reactor runs."""
         self.ws_factory.setProtocolOptions(
             # Answer an oversized frame with close code 1009 and a reason instead of dropping the connection.
             failByDrop=False,
@@ -178,7 +178,7 @@ class _HttpFactory(HTTPFactory):  # type: ignore[misc]
         return protocol
 
     def acceptableProtocols(self) -> list[bytes]:
-        """The limits assume that a connection has one request at a time, so HTTP/2 is not offered."""
+        """Offer only HTTP/1.1, because the limits assume that a connection has one request at a time."""
         return [b"http/1.1"]
 
 
@@ -188,7 +188,10 @@ async def _serve(application: ASGIApplication, scope: dict[str, Any], receive: R
 
 
 async def _wait_for_reader(connection: PublicConnection) -> None:
-    """Without this, Twisted would keep all of a response in memory that its client does not read."""
+    """Wait until the socket accepts more data, and drop the connection if that takes WRITE_TIMEOUT.
+
+    Without this, Twisted would keep all of a response in memory that its client does not read.
+    """
     try:
         async with asyncio.timeout(WRITE_TIMEOUT):
             await connection.can_write.wait()

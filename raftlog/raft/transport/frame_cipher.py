@@ -44,7 +44,10 @@ class FrameCipher:
         return header[-1], memoryview(body)
 
     def _cipher_for(self, sequence: int) -> AESGCM:
-        """The sequence decides the key, so both sides change keys at the same frame without a message."""
+        """Return the cipher for the frame with this sequence number.
+
+        The sequence decides the key, so both sides change keys at the same frame without a message.
+        """
         key_number = sequence // FRAMES_PER_KEY
         if key_number != self._key_number:
             self._cipher = self._derive(key_number)

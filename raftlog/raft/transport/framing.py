@@ -82,4 +82,4 @@ class LengthPrefix:
         return frames
 
     def note_silence(self, seconds: float) -> None:
-        """Ignore it, because nothing lies between the ends of a Unix socket that could lose the connection."""
+        """Do nothing, because nothing lies between the ends of a Unix socket that could lose the connection."""

@@ -60,7 +60,10 @@ class Listener:
                 self._drop_one(f"more than {self._max_new} new connections are silent or waiting")
 
     def _classify(self, connection: NewConnection) -> None:
-        """Called when the first bytes have arrived. Under TLS they show nothing, so the address decides."""
+        """Decide from a new connection's first bytes whether it is probably a member's, and so is urgent.
+
+        Under TLS those bytes show nothing, so the address decides.
+        """
         asyncio.get_running_loop().remove_reader(connection.sock)
         try:
             start = connection.sock.recv(len(RAFT_REQUEST), socket.MSG_PEEK | socket.MSG_DONTWAIT)
@@ -102,7 +105,10 @@ class Listener:
             self._port.reactor.adoptStreamConnection(sock.fileno(), sock.family, self._public)
 
     def _drop_one(self, reason: str) -> None:
-        """The address with the most new connections loses its oldest, so that a flood displaces its own connections."""
+        """Close one new connection of the address that has the most, so that a flood displaces its own connections.
+
+        The oldest one that is not urgent goes first.
+        """
         if not self._new:
             return
         ((host, _),) = Counter(each.host for each in self._new).most_common(1)

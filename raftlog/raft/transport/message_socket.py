@@ -23,7 +23,10 @@ CLOSED_HERE: Final = "closed by this side"
 
 
 class MessageSocket[T]:
-    """Any thread may send or close, and one thread receives. A blocked socket call returns every SLICE seconds."""
+    """A socket that carries authenticated messages.
+
+    Any thread may send or close, and one thread receives. A blocked socket call returns every SLICE seconds.
+    """
 
     def __init__(self, sock: socket.socket | None, send_timeout: float) -> None:
         self._send_timeout = send_timeout
@@ -197,7 +200,7 @@ class MessageSocket[T]:
                 self._socket.close()
 
     def abandon(self) -> None:
-        """In a forked child, close this process's copy of the socket without ending the parent's connection."""
+        """Close a forked child's copy of the socket, without ending the parent's connection."""
         self._closed = True
         if self._socket is not None:
             self._socket.close()

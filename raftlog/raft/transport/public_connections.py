@@ -68,7 +68,7 @@ class ReadQueue:
         self._is_scheduled = False
 
     def may_read(self, connection: PublicConnection) -> bool:
-        """If this returns False, the connection must stop reading until its grant_read() is called."""
+        """Return whether the connection may read now. If not, it must stop reading until its grant_read() is called."""
         self._schedule()
         if self._reads < READS_PER_ITERATION and not self._waiting:
             self._reads += 1
@@ -112,7 +112,10 @@ class PublicConnections(WrappingFactory):
         return PublicConnection(self, self.wrappedFactory.buildProtocol(addr), reads, addr.host, addr.port)
 
     def add_idle(self, connection: PublicConnection) -> None:
-        """The address with the most idle connections loses one, so that a flood displaces its own connections."""
+        """Count the connection as idle, and refuse one if too many are.
+
+        The address with the most idle connections loses one, so that a flood displaces its own connections.
+        """
         self.idle[connection] = None
         if len(self.idle) > self._max_idle:
             ((host, _),) = Counter(each.host for each in self.idle).most_common(1)
@@ -158,7 +161,10 @@ class PublicConnection(ProtocolWrapper):
 
     @property
     def public_connection(self) -> PublicConnection:
-        """Twisted's TLS layer passes unknown attributes on, so every protocol finds this on its transport."""
+        """This connection, for the protocols above it.
+
+        Twisted's TLS layer passes unknown attributes on, so every protocol finds this on its transport.
+        """
         return self
 
     @contextmanager

@@ -49,7 +49,7 @@ class SpooledRequest(WebRequest):  # type: ignore[misc]
     # Twisted calls these
 
     def parseCookies(self) -> None:
-        """The application parses them itself."""
+        """Do nothing, because the application parses the cookies itself."""
 
     def gotLength(self, length: int | None) -> None:
         self.content = io.BytesIO()
@@ -117,5 +117,8 @@ class WebSocketInput:
             buffers.release(self.connection)
 
     def _on_end(self) -> None:
-        """Timers and reference cycles keep the protocol for a while, and would keep an unfinished message too."""
+        """Discard the buffered input of a connection that has ended.
+
+        Timers and reference cycles keep the protocol for a while, and would keep an unfinished message too.
+        """
         discard_input(self._protocol)

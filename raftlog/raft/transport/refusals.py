@@ -27,7 +27,7 @@ OF_FRAMES: Final = (*_ALWAYS_A_FRAME, WRONG_NODE, OVERLOADED)
 
 
 class Refusals:
-    """Thread-safe: `_lock` protects the counters. Each node has one."""
+    """A node's counts of refused connections and frames. Thread-safe: `_lock` protects the counters."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()

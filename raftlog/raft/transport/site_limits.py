@@ -75,7 +75,10 @@ class SiteLimits:
                 self._has_ended.set()
 
     async def _wait_to_start(self, is_open: Callable[[], bool]) -> bool:
-        """Return False if the client has left meanwhile. While the event loop is late, fewer requests start at once."""
+        """Wait until the request may start, and return False if its client has left meanwhile.
+
+        While the event loop is late, fewer requests start at once.
+        """
         async with self._next_to_start:
             if self._starting >= MIN_STARTING and is_open():
                 limit = MIN_STARTING if await _is_loop_late() else MAX_STARTING
@@ -137,7 +140,7 @@ class SiteLimits:
 
 
 async def _is_loop_late() -> bool:
-    """Measure one iteration of the event loop."""
+    """Return whether one iteration of the event loop takes longer than MAX_LAG."""
     loop = asyncio.get_running_loop()
     began_at = loop.time()
     await asyncio.sleep(0)

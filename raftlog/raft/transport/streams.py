@@ -34,7 +34,7 @@ class Target:
 
     @classmethod
     def parse(cls, address: str) -> Target:
-        """Raises ValueError if `address` has none of these forms."""
+        """Parse an address in one of the forms that Target accepts. Raises ValueError for any other."""
         if address.startswith(("unix:", "/")):
             return cls("unix", path=address.removeprefix("unix:"))
         parts = urlsplit(address)
@@ -94,7 +94,7 @@ class TlsWire:
             return self._outgoing.read()
 
     def unwrap(self, data: bytes) -> bytes:
-        """Decrypt bytes from the socket. Returns b"" until a record is complete."""
+        """Decrypt bytes from the socket. Return b"" until a record is complete."""
         parts = []
         # The other side may have shut TLS down. Frames detect truncation by themselves.
         with self._lock, suppress(ssl.SSLWantReadError, ssl.SSLZeroReturnError, ssl.SSLEOFError):

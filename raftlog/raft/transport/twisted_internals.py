@@ -20,7 +20,7 @@ require(http.Request, "gotLength", "handleContentChunk", "parseCookies")  # Spoo
 
 
 def take_over_accepting(port: Any, accept: Callable[[], None]) -> socket.socket:
-    """Call `accept` instead of Twisted's own code whenever connections are waiting. Returns the listening socket."""
+    """Call `accept` instead of Twisted's own code whenever connections are waiting. Return the listening socket."""
     port.doRead = accept
     listening: socket.socket = port.socket
     return listening
@@ -39,7 +39,10 @@ def lift_read_limit(transport: Any) -> None:
 
 
 def write_at_once(transport: Any, data: bytes) -> None:
-    """Like write(), which would first ask whether the socket is writable, in another iteration of the event loop."""
+    """Write `data` to the socket immediately if possible, and queue the rest.
+
+    Twisted's write() would first ask whether the socket is writable, in another iteration of the event loop.
+    """
     if transport.connected and not (transport.dataBuffer or transport._tempDataBuffer):
         sent = transport.writeSomeData(data)
         if isinstance(sent, int):  # otherwise the reactor meets the same error, and handles it

@@ -77,7 +77,7 @@ class WebSocketClient:
         self._bytes_until_ping -= len(frame) - start
 
     def _ping(self) -> None:
-        """Lock: held."""
+        """Queue a ping, and restart the count of bytes until the next one. Lock: held."""
         self._protocol.send_ping(b"")
         self._bytes_until_ping = PING_BYTES
 
