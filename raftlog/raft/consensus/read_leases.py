@@ -59,7 +59,7 @@ def holds_lease(state: ServerState, now: float) -> bool:
 
 
 def lease_expiry(state: ServerState) -> float:
-    """Return when this server's lease ends, or -inf if it has none."""
+    """Return the time at which this server's lease ends, or -inf if it has none."""
     return state.lease_until if _can_hold(state) else -inf
 
 
