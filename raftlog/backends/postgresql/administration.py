@@ -89,9 +89,9 @@ class DatabaseAdministration(Administration):
         return int(query("SELECT count(*) FROM raftlog.markers")[0][0])
 
     def blocking_sessions(self, pids: list[str]) -> dict[str, list[str]]:
-        """The database sessions are on the primary's server.
+        """Return the process IDs of the sessions that block each of these sessions on the primary's server.
 
-        The query runs in a transaction, so that it is sent there too.
+        The query runs in a transaction, so that it is sent to that server.
         """
         with transaction.atomic(self.alias), self.connection.cursor() as cursor:
             cursor.execute("SELECT pid::text, pg_blocking_pids(pid)::text[] FROM unnest(%s::int[]) AS pid", [pids])
@@ -129,7 +129,7 @@ class DatabaseAdministration(Administration):
         return "\n".join([*problems, "The other hosts need the same."]) if problems else ""
 
     def prepare_adoption(self) -> None:
-        """The server, not raftlog, decides who may use the database."""
+        """Do nothing, because the server, not raftlog, decides who may use the database."""
 
     def allow_writes(self) -> None:
         self.connection.cursor().execute("SET default_transaction_read_only = off")

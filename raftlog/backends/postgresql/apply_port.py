@@ -141,7 +141,10 @@ class ApplyPort(TransactionPort):
             gate.close()
 
     def was_changed_elsewhere(self) -> bool:
-        """The capture triggers reject other programs' writes, but the database may have been replaced."""
+        """Return True on the first call only, and raise a database error if raftlog's objects have been dropped.
+
+        The capture triggers reject other programs' writes, but the database may have been replaced.
+        """
         self._transaction.execute_internally("SELECT 'raftlog.markers'::regclass")  # fails if it has been dropped
         is_first = not self._is_checked
         self._is_checked = True

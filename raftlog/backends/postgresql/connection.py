@@ -45,7 +45,11 @@ class GuardedCursor:
 
     @property
     def _interceptor(self) -> StatementInterceptor:
-        """After use_session(), `connection` may be a session on the primary that has ended since."""
+        """The interceptor of the connection that created this cursor.
+
+        That connection is remembered, because after use_session(), `connection` may be a session on the primary that
+        has ended since.
+        """
         if self._local_connection is None:
             self._local_connection = self.connection.local_transaction.connection
         return self._local_connection.interceptor
@@ -88,7 +92,7 @@ def _guard_for(own: type) -> type:
 
 
 class RoutedInfo(psycopg.ConnectionInfo):
-    """Has the process ID that pg_cancel_backend() needs."""
+    """The `info` of a connection, whose process ID is the one that pg_cancel_backend() needs on the primary."""
 
     def __init__(self, pgconn: Any, transaction: Transaction) -> None:
         super().__init__(pgconn)
@@ -100,7 +104,9 @@ class RoutedInfo(psycopg.ConnectionInfo):
 
 
 class Connection(WatchedConnection, psycopg_internals.HookedConnection):
-    """Always in autocommit mode for psycopg, because Transaction sends BEGIN and decides how a transaction ends.
+    """The raw connection, which sends every statement through its interceptor.
+
+    For psycopg it is always in autocommit mode, because Transaction sends BEGIN and decides how a transaction ends.
 
     The session on the primary has this class too, and shares `local_transaction`.
     """
@@ -155,7 +161,7 @@ class Connection(WatchedConnection, psycopg_internals.HookedConnection):
 
     @property
     def info(self) -> psycopg.ConnectionInfo:
-        """In a transaction, that of the session on the primary."""
+        """psycopg's information about the connection or, in a transaction, about the session on the primary."""
         if not self._is_intercepted:
             return psycopg.ConnectionInfo(self.pgconn)
         transaction = self.local_transaction

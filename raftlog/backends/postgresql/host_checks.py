@@ -29,7 +29,10 @@ def check_host(settings: Settings, options: dict[str, Any]) -> HostResults:
 
 
 def connection_rows(settings: Settings) -> Iterator[Row]:
-    """The node needs its privileges and, behind a pooler, a direct connection to the same database."""
+    """Yield the results of checking the node's direct connection, settings and privileges.
+
+    Behind a pooler, the node needs a direct connection to the same database.
+    """
     connection = connections[settings.database]
     try:
         problem, setup_problems = port_of(connection).pooler_problem(), administration_of(connection).setup_problems()
@@ -123,7 +126,10 @@ def definition_rows(settings: Settings, members: dict[str, str]) -> list[Row]:
 
 
 def limit_results(server: ServerInfo, applications: int, members: int) -> Iterator[tuple[str, str]]:
-    """A limit that is too low is only a warning, because all connections may never be open at once."""
+    """Yield the result and the message for each of a server's connection limits.
+
+    A limit that is too low is only a warning, because all connections may never be open at once.
+    """
     for limit in connection_limits.limits(server, applications, members):
         found = f"{limit.name} is {limit.value}, and as the primary it needs {limit.required} ({limit.formula})"
         yield (OK, found) if limit.value >= limit.required else (WARNING, f"{found}. {limit.remedy}.")

@@ -87,7 +87,10 @@ class StatementInterceptor:
 
     @contextmanager
     def copying(self, query: Query, cursor: Any) -> Iterator[None]:
-        """Wrap a COPY. In autocommit mode it is never retried, because only the application has the data."""
+        """Route the COPY that the block runs, and capture the rows that it writes.
+
+        In autocommit mode it is never retried, because only the application has the data.
+        """
         info = describe(self._text_of(query))
         if info.refusal:
             raise NotReplicable(info.refusal)

@@ -44,9 +44,10 @@ class DatabaseKeyCounters(KeyCounters):
                 self._keep([step.sql])
 
     def raising(self, counters: Counters, base: int) -> WriteSet:
-        """Without a base, an entry moves a sequence only forward once any entry has written (rule: sequences).
+        """Return the write set that records these counters, and raises the sequences to them.
 
-        Until then the sequences are those of the backup, and the caller passes no lower values.
+        Without a base, an entry moves a sequence only forward once any entry has written (rule: sequences). Until then
+        the sequences are those of the backup, and the caller passes no lower values.
         """
         with administration_of(self.connection).querying() as query:
             [(schema,)] = query(_SQL["own_schema"])
@@ -82,7 +83,7 @@ class DatabaseKeyCounters(KeyCounters):
 
 
 def _last_key(last: int, is_called: bool) -> int:
-    """A sequence that has not been called has yet to issue `last`."""
+    """Return the last key that a sequence has issued. A sequence that has not been called has yet to issue `last`."""
     return last if is_called else last - 1
 
 

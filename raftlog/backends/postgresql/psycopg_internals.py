@@ -60,7 +60,7 @@ class ResultCollector:
         self._queries: list[Any] = []  # psycopg's objects, because set_logged_query() may still change their text
 
     def add(self) -> None:
-        """Call this after each message."""
+        """Collect the results of the cursor's last message. Call this after each message."""
         self._results.extend(self._cursor._results)
         self._queries.append(self._cursor._query)
 

@@ -59,7 +59,10 @@ def conditions(report: ClusterReport, settings: Settings) -> Iterator[Found]:
 
 
 def _of_primary(report: ClusterReport) -> Iterator[Found]:
-    """Blame PostgreSQL's primary if no majority can commit on its server, and otherwise the hosts that cannot."""
+    """Yield the conditions for hosts that cannot commit on the primary's server.
+
+    If no majority can commit there, the condition names the primary. Otherwise it names each host that cannot.
+    """
     if report.primary is None or report.leader_id is None:
         return
     primary = report.primary.node_id

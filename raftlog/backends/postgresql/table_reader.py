@@ -134,7 +134,10 @@ class Snapshot(BaseSnapshot):
             raise TableRewritten(f"table {table_schema.name} was truncated or rewritten during the read. Try again")
 
     def computing_tables(self) -> list[str]:
-        """Materialized views are among them, because they have no fingerprints."""
+        """Return the tables that have values which each host computes for itself.
+
+        Populated materialized views are included, because they have no fingerprints.
+        """
         views = [self._schema.name(*view) for view in self._cursor.execute(_FILLED_VIEWS).fetchall()]
         return sorted([*super().computing_tables(), *views])
 
@@ -153,7 +156,10 @@ class Snapshot(BaseSnapshot):
     def _images(
         self, table_schema: PostgreSQLTable, bounds: Sequence[tuple[str, list[Any]]], limit: int, computed: list[str]
     ) -> list[Image]:
-        """`limit` does not apply to a table without a key, because its identical rows cannot be told apart."""
+        """Return the first `limit` rows within the bounds in key order, each followed by the `computed` values.
+
+        `limit` does not apply to a table without a key, because its identical rows cannot be told apart.
+        """
         if table_schema.hidden_key:
             key = table_schema.image_text
             placeholders = "%s"
@@ -171,7 +177,11 @@ class Snapshot(BaseSnapshot):
     def _select_images(
         self, table_schema: PostgreSQLTable, computed: list[str], clauses: str, parameters: list[Any]
     ) -> list[Image]:
-        """A value is sent as the same text that it has in a record. Only those that need a function come as records."""
+        """Return the images of the rows that `clauses` select, each followed by the `computed` values.
+
+        The server sends a plain value as the same text that it has in a record, so only the values that need a function
+        are selected as records.
+        """
         naming, width = table_schema.naming_objects, len(table_schema.columns)
         plain = [position for position in range(width) if position not in naming]
         selected = table_schema.names(plain, "raftlog_row.")

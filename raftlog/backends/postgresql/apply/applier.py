@@ -140,7 +140,7 @@ class TransactionApplier(BaseApplier):
             self._gate = None
 
     def commit_prepared(self, origin: Origin, *, changes_schema: bool) -> bool:
-        """Commit a transaction of this server. Returns False if it was lost, so that its rows must be applied."""
+        """Commit a transaction of this server. Return False if it was lost, so that its rows must be applied."""
         if self._lost_epoch == origin.epoch:
             return False
         with self.gate() as gate:
@@ -153,7 +153,9 @@ class TransactionApplier(BaseApplier):
         return False
 
     def runs_transactions_of(self, epoch: int) -> bool:
-        """Return False if this host was the primary of the epoch with another database, for example before a restore.
+        """Return whether this server still has the transactions of an epoch in which this host is the primary.
+
+        It does not if this host had another database then, for example before a restore.
 
         A transaction keeps its lock on the gate until its entry is applied. Without such a lock, the transaction counts
         as lost, and the gate is closed so that no other one uses a sequence while the entry moves it. A marker shows
@@ -169,7 +171,7 @@ class TransactionApplier(BaseApplier):
         return epoch != self._lost_epoch
 
     def leave_copied_transactions(self) -> None:
-        """Unless this is the primary, end the transactions that a base backup of the primary has brought along.
+        """End the transactions that a base backup of the primary has brought along, unless this is the primary.
 
         Nothing else would end a prepared one, and the transaction's locks would block the log. The transaction's entry
         has the same rows.
@@ -195,7 +197,7 @@ class TransactionApplier(BaseApplier):
 
     @property
     def may_commit_later(self) -> bool:
-        """See TransactionPort."""
+        """Return whether the commit may be postponed, because nothing waits for it (see TransactionPort)."""
         has_reader = self._gate is not None and self._gate.has_waiting_reader
         return self.cursor.defers and not (self.needs_commit or has_reader)
 
@@ -231,7 +233,7 @@ class TransactionApplier(BaseApplier):
             self.settings.reset_session()
 
     def on_begin(self) -> None:
-        """Call this at the start of a transaction that is not pipelined."""
+        """Reset the state that is kept for each transaction. Call this at the start of one that is not pipelined."""
         self.notified.clear()
         self.versions.forget()
         self.settings.are_set = False
@@ -306,7 +308,7 @@ class TransactionEntry(BaseEntry):
     def _admit(self, origin: Origin) -> bool:
         """Raise Refused unless the transaction may commit. On the primary, commit it.
 
-        Returns whether this database now has the transaction's rows, so that they need not be written.
+        Return whether this database now has the transaction's rows, so that they need not be written.
         """
         applier = self.applier
         recent = self.versions.open()

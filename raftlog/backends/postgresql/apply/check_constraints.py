@@ -48,7 +48,10 @@ class Constraint(NamedTuple):
 
 @contextmanager
 def suspended(cursor: psycopg.Cursor[Any], tables: Sequence[int]) -> Iterator[bool]:
-    """Within this context, the tables with these OIDs accept old rows. Yields whether a constraint was suspended."""
+    """Suspend the constraints that may reject old rows of the tables with these OIDs, until the block ends.
+
+    Yield whether any constraint was suspended.
+    """
     ((search_path,),) = cursor.execute("SHOW search_path").fetchall()
     rows = cursor.execute(_SQL["unreliable_constraints"], {"tables": list(tables)}).fetchall()
     constraints = [Constraint(ConstraintName(*row[:3]), *row[3:]) for row in rows]  # parents before their children
@@ -72,10 +75,7 @@ def suspended(cursor: psycopg.Cursor[Any], tables: Sequence[int]) -> Iterator[bo
 
 
 def write_rows(cursor: psycopg.Cursor[Any], table: int, write: Callable[[], object]) -> None:
-    """Call `write`.
-
-    If the database rejects the rows, call `write` again with the constraints of that table suspended.
-    """
+    """Call `write`, and if the database rejects the rows, call it again with the table's constraints suspended."""
     if (error := attempt(cursor, write)) is not None:
         with suspended(cursor, [table]) as is_suspended:
             if not is_suspended:
@@ -91,7 +91,7 @@ def run_statement(cursor: psycopg.Cursor[Any], sql: str, execute: Callable[[str]
 
 
 def _run_without_validation(cursor: psycopg.Cursor[Any], sql: str, execute: Callable[[str], object]) -> bool:
-    """Add a CHECK, or validate one or a foreign key, although rows violate it. Returns False for any other `sql`."""
+    """Add a CHECK, or validate one or a foreign key, although rows violate it. Return False for any other `sql`."""
     words = Words(postgresql_tokens(sql))
     top = [position for position in words.at_top() if words[position] != ";"]
     keywords = [words[position] for position in top]

@@ -46,7 +46,10 @@ class MergedSteps:
         self.markers: list[str] = []  # the gids of the committed transactions, whose markers are to be deleted
 
     def add(self, table: PostgreSQLTable, step: Inserts | Updates | Deletes) -> None:
-        """Raises Refused, as RowWriter.write() does."""
+        """Collect a step for the next flush(), or write it now if it cannot be merged.
+
+        Raises Refused, as RowWriter.write() does.
+        """
         if isinstance(step, Inserts) and all(len(image) == len(table.columns) for image in step.rows):
             self._steps_of(table).inserted += step.rows
         elif isinstance(step, Updates) and table.unique.isdisjoint(step.columns) and _can_merge(table, step):

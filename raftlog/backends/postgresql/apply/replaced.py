@@ -56,6 +56,6 @@ def drop(connection: psycopg.Connection[Any], meanwhile: Callable[[], object] = 
 
 
 def finish_dropping(alias: str) -> None:
-    """Like drop(), on a connection of its own that ends the sessions in its way."""
+    """Drop the old content as drop() does, on a separate connection that ends any session which blocks it."""
     with connected(alias) as connection, Unblocker(connection).watching():
         drop(connection)

@@ -30,13 +30,19 @@ def insert_one(table: PostgreSQLTable) -> str:
 
 @_cached
 def update_if_unchanged(table: PostgreSQLTable, columns: tuple[int, ...]) -> str:
-    """Parameters: the new values, the old key, and the text of the old image."""
+    """Return an UPDATE of one row, which matches only if the row still has its old image.
+
+    Parameters: the new values, the old key, and the text of the old image.
+    """
     return f"{_update(table, columns, ['%s'] * len(columns))} WHERE {_is_unchanged(table)}"
 
 
 @_cached
 def delete_if_unchanged(table: PostgreSQLTable) -> str:
-    """Parameters: the key, and the text of the image."""
+    """Return a DELETE of one row, which matches only if the row still has its old image.
+
+    Parameters: the key, and the text of the image.
+    """
     return f"DELETE FROM {table.rows} WHERE {_is_unchanged(table)}"
 
 
@@ -45,7 +51,10 @@ def delete_if_unchanged(table: PostgreSQLTable) -> str:
 
 @_cached
 def select_by_key(table: PostgreSQLTable) -> str:
-    """Returns the text of each image, and its address. Parameters: arrays() of distinct keys."""
+    """Return a query for the text and the address of each row with one of the given keys.
+
+    Parameters: arrays() of distinct keys.
+    """
     given, values = _given(len(table.key))
     return (
         f"SELECT {table.image_text}, raftlog_row.ctid::text FROM {table.rows}, {given} WHERE {_has_key(table, values)}"
@@ -53,7 +62,7 @@ def select_by_key(table: PostgreSQLTable) -> str:
 
 
 def select_by_image(table: PostgreSQLTable, columns: Sequence[int]) -> str:
-    """Returns the text of each image, and addresses of rows that have that image.
+    """Return a query for the text of each given image, and the addresses of rows that have that image.
 
     Parameters: the most addresses to return for an image, an array of the values in each of `columns`, and the texts of
     the images. The values only let the server use an index, or skip a row without building the row's text.
@@ -69,26 +78,32 @@ def select_by_image(table: PostgreSQLTable, columns: Sequence[int]) -> str:
 
 @_cached
 def insert(table: PostgreSQLTable) -> str:
-    """Parameters: arrays() of the images. The table must have a column."""
+    """Return an INSERT of several rows. Parameters: arrays() of the images. The table must have a column."""
     given, values = _given(len(table.columns))
     return f"{_insert(table, values)} FROM {given}"
 
 
 def insert_from(table: PostgreSQLTable, source: str) -> str:
-    """Insert the rows of a table that has a column of texts, with the same name, for each column of an image."""
+    """Return an INSERT that copies the rows of the table `source`.
+
+    For each column of an image, `source` has a text column with the same name.
+    """
     return f"{_insert(table, table.names(range(len(table.columns)), 'given.'))} FROM {source} AS given"
 
 
 @_cached
 def update_by_address(table: PostgreSQLTable, columns: tuple[int, ...]) -> str:
-    """Parameters: arrays() of rows, each of which is an address followed by the new values."""
+    """Return an UPDATE of several rows, which finds them by their addresses.
+
+    Parameters: arrays() of rows, each of which is an address followed by the new values.
+    """
     given, (address, *values) = _given(1 + len(columns))
     return f"{_update(table, columns, values)} FROM {given} WHERE raftlog_row.ctid = {address}::tid"
 
 
 @_cached
 def update_all_if_unchanged(table: PostgreSQLTable, columns: tuple[int, ...]) -> str:
-    """Fails unless it finds every row.
+    """Return an UPDATE of several rows, which fails unless it finds every row with its old image.
 
     Parameters: arrays() of the parameters of update_if_unchanged(), and how many rows.
     """
@@ -102,14 +117,17 @@ def update_all_if_unchanged(table: PostgreSQLTable, columns: tuple[int, ...]) ->
 
 
 def update_by_key(table: PostgreSQLTable, columns: Sequence[int]) -> str:
-    """Parameters: arrays() of rows, each of which is a key followed by the new values."""
+    """Return an UPDATE of several rows, which finds them by their keys.
+
+    Parameters: arrays() of rows, each of which is a key followed by the new values.
+    """
     width = len(table.key)
     given, values = _given(width + len(columns))
     return f"{_update(table, columns, values[width:])} FROM {given} WHERE {_has_key(table, values[:width])}"
 
 
 def delete_by_address(table: PostgreSQLTable) -> str:
-    """Parameter: an array of addresses."""
+    """Return a DELETE of several rows. Parameter: an array of addresses."""
     return f"DELETE FROM {table.rows} WHERE raftlog_row.ctid = ANY(%s::tid[])"
 
 

@@ -34,7 +34,10 @@ class RowWriter:
         self._key_width = len(table.key)  # a step's row has the key, the old row's hash and the new values
 
     def write(self, step: Inserts | Updates | Deletes) -> None:
-        """Raises Refused, before changing anything, if an old row is missing or has changed."""
+        """Insert, update or delete the rows of a step.
+
+        Raises Refused, before changing anything, if an old row is missing or has changed.
+        """
         if isinstance(step, Inserts):
             self._insert(step.rows)
         elif isinstance(step, Deletes):
@@ -45,7 +48,10 @@ class RowWriter:
             self._reinsert(step)
 
     def _can_update_in_place(self, step: Updates) -> bool:
-        """PostgreSQL checks a unique index after each row, so an UPDATE of several rows might fail halfway."""
+        """Return whether an UPDATE can write the step, so that its rows need not be deleted and inserted again.
+
+        PostgreSQL checks a unique index after each row, so an UPDATE of several rows might fail halfway.
+        """
         # Only an INSERT can override such a column's value.
         if not self._table.always_identity.isdisjoint(step.columns):
             return False

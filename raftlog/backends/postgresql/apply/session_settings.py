@@ -86,7 +86,10 @@ class SessionSettings:
         return bool(self._replaced)
 
     def set_for_session(self) -> None:
-        """Call this outside a transaction, before each one that is pipelined."""
+        """Put the settings for entries into effect for the whole database session.
+
+        Call this outside a transaction, before each one that is pipelined.
+        """
         if not self._replaced:
             self._replaced = self._swap(_FOR_PIPELINE | {"search_path": quoted(self._schema.project_schema)})
         self.are_set = True

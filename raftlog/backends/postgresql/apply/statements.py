@@ -57,7 +57,7 @@ from raftlog.backends.postgresql.sql import rewriting
 
 
 class StatementRepeater:
-    """Repeats one statement."""
+    """Repeats one schema statement on this host, in the four steps above."""
 
     def __init__(self, cursor: BatchingCursor, schema: Schema, settings: SessionSettings, step: Statement) -> None:
         assert step.result is not None  # check_write_set() has seen to that
@@ -71,7 +71,10 @@ class StatementRepeater:
         self.differences: list[str] = []  # from the primary's result. They also explain an error of repeat()
 
     def repeat(self) -> None:
-        """Raises Refused, or the driver's errors."""
+        """Run the statement, and collect in `differences` how its result differs from the primary's.
+
+        Raises Refused, or the driver's errors.
+        """
         with closing(Capture(self._cursor, self._schema)) as capture:
             self.differences += self._run_with_fewest_effects(capture)
             self._schema.forget()
@@ -100,7 +103,7 @@ class StatementRepeater:
         return self._run(capture, with_triggers=True)
 
     def _run(self, capture: Capture, *, with_triggers: bool) -> list[str]:
-        """Steps 1 and 2. Returns the differences in the definitions."""
+        """Run the statement with capture, and return how its definitions differ from the primary's (steps 1 and 2)."""
         cursor, step, result = self._cursor, self._step, self._result
         capture.clear()
         cursor.execute(START)
@@ -130,7 +133,10 @@ class StatementRepeater:
         execute(deferred.DEFER)
 
     def _undo(self, capture: Capture) -> list[str]:
-        """Step 3. Returns a difference for each table that was truncated here only, which cannot be undone."""
+        """Undo the row changes that were captured (step 3).
+
+        Return a difference for each table that was truncated only here, because that cannot be undone.
+        """
         adopted = {each.table for each in self._result.outputs}
         tables: dict[int, TableSchema] = {}  # by OID
         truncated: set[str] = set()
@@ -156,7 +162,7 @@ class StatementRepeater:
         return [f"table {name} was truncated only here" for name in sorted(truncated)]
 
     def _adopt(self, altered: Altered) -> bool:
-        """Step 4. Returns whether the table now has the primary's rows."""
+        """Give a table the primary's rows, and return whether it now has them (step 4)."""
         table = self._schema.find(altered.table)
         if table is None:
             return False

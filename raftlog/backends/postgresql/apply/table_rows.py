@@ -30,7 +30,10 @@ class StoredRow(NamedTuple):
 
 
 class TableRows:
-    """The connection has the settings under which entries are applied: see apply/session_settings.py."""
+    """Reads and rewrites the rows of this host's tables.
+
+    The connection must have the settings under which entries are applied (apply/session_settings.py).
+    """
 
     def __init__(self, cursor: psycopg.Cursor, schema: Schema) -> None:
         self._cursor = cursor
@@ -82,7 +85,10 @@ class TableRows:
         return found
 
     def is_small(self, table_schema: PostgreSQLTable) -> bool:
-        """The limit is doubled, because the size includes the table's free space map and TOAST index."""
+        """Return whether the table's size is within the limit `altered.SMALL`.
+
+        The limit is doubled, because the size includes the table's free space map and TOAST index.
+        """
         sql = "SELECT pg_table_size(%s::oid) <= %s"
         return bool(self._cursor.execute(sql, (table_schema.oid, 2 * altered.SMALL)).fetchall()[0][0])
 

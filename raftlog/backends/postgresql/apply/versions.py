@@ -24,7 +24,10 @@ _STORE: Final = (
 
 
 class Versions(versions.BaseVersions):
-    """`schema` holds raftlog's tables. Every statement names it, because the search_path may not include it."""
+    """Reads and writes the table versions in a PostgreSQL database.
+
+    `schema` holds raftlog's tables. Every statement names it, because the search_path may not include it.
+    """
 
     vendor = "postgresql"
     placeholder = "%s"

@@ -18,7 +18,7 @@ _ROWS_WRITTEN: Final = load_sql(__name__)["rows_written"]
 
 
 def fire_all(cursor: psycopg.Cursor[Any], execute: Callable[[str], object]) -> None:
-    """Leave no trigger pending. `execute` runs the statement that fires them."""
+    """Fire the deferred triggers repeatedly, until none is pending. `execute` runs the statement that fires them."""
     before, after = None, _rows_written(cursor)
     while after != before:
         execute(FIRE)

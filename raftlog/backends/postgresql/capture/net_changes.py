@@ -105,7 +105,10 @@ class NetStepBuilder(StepBuilder):
             self._flush_table(number)
 
     def _flush_table(self, number: int) -> None:
-        """Deletes come first and inserts last, so that each unique value is free before it is taken."""
+        """Turn the pending changes of one table into steps.
+
+        Deletes come first and inserts last, so that each unique value is free before it is taken.
+        """
         changes = self._pending.pop(number)
         table_schema = self._table_schemas[number]
         table = self.table(number)

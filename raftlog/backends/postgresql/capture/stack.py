@@ -53,7 +53,7 @@ class ChangeStack:
 
     @property
     def size(self) -> int:
-        """The approximate number of bytes."""
+        """The approximate size of the changes, in bytes."""
         return self._pages.size + self._newest_bytes
 
     def __iter__(self) -> Iterator[CapturedChange]:
@@ -62,7 +62,7 @@ class ChangeStack:
         yield from self._newest
 
     def push(self, change: CapturedChange) -> None:
-        """Raises OperationalError if the file cannot be written."""
+        """Add a change to the top of the stack. Raises OperationalError if the file cannot be written."""
         if self._newest_bytes > PAGE_BYTES:
             self._pages.append(msgspec.msgpack.encode(self._newest))
             self._newest = []

@@ -106,7 +106,7 @@ class Counts(NamedTuple):
 
     @property
     def total(self) -> int:
-        """The same as the result of COUNT_WRITES."""
+        """The number of rows written in all catalogs, which is also the result of COUNT_WRITES."""
         return self.compared + self.unreadable + self.not_replicated
 
 

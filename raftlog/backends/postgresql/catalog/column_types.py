@@ -24,7 +24,7 @@ def _without_percent(name: str) -> str:
 
 
 class ColumnType(NamedTuple):
-    """The arguments and results of the methods are SQL expressions."""
+    """The type of a column. The arguments and results of the methods are SQL expressions."""
 
     name: str
     base: str  # the same as `name`, unless that is a domain
@@ -36,9 +36,10 @@ class ColumnType(NamedTuple):
     def of(
         cls, name: list[str], base: list[str], operator_schema: str, is_hashable: bool, has_cast: bool
     ) -> ColumnType:
-        """`has_cast`: a cast from text is defined, as for regclass.
+        """Build a ColumnType from the catalog's description of a type.
 
-        That cast may not accept all of the type's output.
+        `has_cast` says that a cast from text is defined, as for regclass. Such a cast is avoided, because it may not
+        accept all of the type's output.
         """
         equals = f"OPERATOR({identifier(operator_schema)}.=)"
         source = "text::bpchar" if has_cast else "text"
@@ -53,7 +54,10 @@ class ColumnType(NamedTuple):
         )
 
     def to_compare(self, text: str) -> str:
-        """Leaves out the domain, whose constraints a stored value may violate."""
+        """Return SQL that converts `text` to the base type, for a comparison with the column.
+
+        The domain is left out, because a stored value may violate its constraints.
+        """
         return f"{text}::{self.source}::{self.base}"
 
     def without_domain(self, column: str) -> str:

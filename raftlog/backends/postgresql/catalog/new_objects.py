@@ -32,7 +32,7 @@ _PROBLEMS: Final = {
 
 
 def refusal(cursor: psycopg.Cursor[Any], scope: Scope) -> str:
-    """Call this after a statement. Returns why it must be rolled back, or ""."""
+    """Return why the statement that has just run must be rolled back, or "" if it may stay."""
     for name, problem in call(cursor, "raftlog.unreplicable_objects(%s::oid[])", scope.relations):
         return f"{name} {_PROBLEMS[problem]}"
     for (name,) in query(cursor, _SQL["disordered_heirs"]) if scope.is_whole else ():  # no smaller one has an heir

@@ -121,7 +121,7 @@ class PostgreSQLTable(TableSchema):
         return fields(text) if self.columns else ()
 
     def parse_images(self, texts: Collection[str]) -> list[Image]:
-        """Like parse_image() for each text, but faster."""
+        """Convert several values of image_text to images, faster than parse_image() would one by one."""
         return parse_records(SEPARATOR.join(texts)) if self.columns and texts else [()] * len(texts)
 
     @property
@@ -174,7 +174,7 @@ class Catalog:
 
     @property
     def lacks_functions(self) -> bool:
-        """Whether CodeNames.has_functions is known to be false."""
+        """Whether the project is known to have no functions (see CodeNames.has_functions)."""
         return self.names.get(ANY_FUNCTION) == frozenset()
 
 
@@ -196,7 +196,7 @@ class Schema:
             self.version = version
 
     def share(self, version: int, catalog: Catalog) -> None:
-        """From now on use a catalog together with other connections, until forget()."""
+        """Use a catalog that other connections share, until forget() is called."""
         self.version = version
         self._catalog = catalog
 
@@ -212,7 +212,7 @@ class Schema:
         return ".".join(map(quoted, self._split(name)))
 
     def table(self, name: str) -> PostgreSQLTable:
-        """Raises KeyError if there is no such table."""
+        """Return the schema of the table with this name. Raises KeyError if there is no such table."""
         table_schema = self._catalog.by_name.get(name)
         return table_schema or self._load(_SQL["table_by_name"], *self._split(name))
 
@@ -238,19 +238,19 @@ class Schema:
         return schema, _unquoted(match[2])
 
     def table_names(self) -> list[str]:
-        """Replicated tables, sorted."""
+        """Return the names of the replicated tables, sorted."""
         return sorted(self.name(*row) for row in query(self._cursor, _SQL["table_names"]))
 
     def unreplicated_table_names(self) -> list[str]:
-        """The tables that another program has created, sorted."""
+        """Return the names of the tables that another program has created, sorted."""
         return sorted(self.name(*row) for row in query(self._cursor, _SQL["unreplicated_table_names"]))
 
     def partition_roots(self) -> dict[int, str]:
-        """The topmost partitioned table above each partition, by the partition's OID."""
+        """Return the topmost partitioned table above each partition, by the partition's OID."""
         return {oid: self.name(*root) for oid, root in query(self._cursor, _SQL["partition_roots"]) if root}
 
     def other_relations(self) -> frozenset[str]:
-        """The unqualified names of views, system catalogs and other relations that are not replicated tables."""
+        """Return the unqualified names of views, system catalogs and other relations that are not replicated tables."""
         return self._names(_SQL["other_relations"])
 
     def code_names(self) -> CodeNames:

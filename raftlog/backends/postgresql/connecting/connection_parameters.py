@@ -59,7 +59,10 @@ def node_parameters() -> dict[str, Any]:
 
 
 def direct_parameters() -> dict[str, Any]:
-    """Like node_parameters(), for a connection that bypasses a pooler but runs the project's code as its own role."""
+    """Return node_parameters() without the credentials of the node's role.
+
+    They are for a connection that bypasses a pooler, but runs the project's code under the project's role.
+    """
     parameters = node_parameters()
     if "user" not in parameters:
         return parameters

@@ -38,7 +38,10 @@ def connected(alias: str, **overrides: Any) -> Iterator[psycopg.Connection[Any]]
 
 @contextlib.contextmanager
 def snapshot_session(alias: str, failure: str, **overrides: Any) -> Iterator[psycopg.Connection[Any]]:
-    """Like connected(), but convert driver errors to a SnapshotError whose message begins with `failure`."""
+    """Open a connection as connected() does, and convert the driver's errors to SnapshotError.
+
+    The error's message begins with `failure`.
+    """
     try:
         with connected(alias, **overrides) as connection:
             yield connection

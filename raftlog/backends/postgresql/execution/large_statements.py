@@ -108,7 +108,7 @@ def run(transaction: Transaction, call: Call) -> None:
 
 
 def _run_unless_large(transaction: Transaction, call: Call) -> bool:
-    """Run the statement with capture. Returns False, having changed nothing, if it is large."""
+    """Run the statement with capture. Return False, having changed nothing, if it is large."""
     current = transaction.current
     session = current.session
     # Once raftlog has released a savepoint of its own, a rollback to an outer one no longer wakes the sessions that
@@ -128,7 +128,7 @@ def _run_unless_large(transaction: Transaction, call: Call) -> bool:
 
 
 def _run_if_planned_small(session: Session, call: Call) -> bool:
-    """Run the statement with capture and without a limit. Returns False instead if the planner expects many rows."""
+    """Run the statement with capture and without a limit. Return False instead if the planner expects many rows."""
     try:
         [plan] = session.run(f"SAVEPOINT raftlog_large; EXPLAIN {call.merged_sql()}\n; RELEASE raftlog_large")
     except psycopg.Error as error:
@@ -175,7 +175,10 @@ def _run_with_limit(session: Session, call: Call, limit: int) -> None:
 
 
 def _fail_as_single_statement(session: Session, call: Call, error: psycopg.Error) -> None:
-    """A message with the statement has failed. Leave the error and the state that the statement itself would have."""
+    """Fail as the statement would have on its own, after a message that combined it with raftlog's SQL has failed.
+
+    The application gets the same error, and the transaction is left in the same state.
+    """
     if error.diag.statement_position is not None:  # the error quotes the whole message
         with suppress(errors.InvalidSavepointSpecification):  # after a syntax error, not even SAVEPOINT has run
             session.run(_UNDO)
@@ -188,7 +191,7 @@ def _fail_as_single_statement(session: Session, call: Call, error: psycopg.Error
 
 
 def _replicate_as_sql(transaction: Transaction, call: Call) -> bool:
-    """Run the statement without capture, and record its SQL. Returns False, having done nothing, if this is unsafe."""
+    """Run the statement without capture, and record its SQL. Return False, having done nothing, if this is unsafe."""
     session = transaction.session
     isolation, lock_timeout = session.fetch_row(
         "SELECT current_setting('transaction_isolation'), current_setting('lock_timeout')"
@@ -222,7 +225,7 @@ def _may_all_hosts_run(transaction: Transaction, step: Replay) -> bool:
 def _lock_tables(session: Session, step: Replay, lock_timeout: str) -> bool:
     """Keep others from changing the tables that a statement reads, so that every host sees the same rows.
 
-    Returns False if they are busy. `lock_timeout` is the application's value, which is restored.
+    Return False if they are busy. `lock_timeout` is the application's value, which is restored.
     """
     tables = [session.schema.sql_name(name) for name in step.reads]
     ((own_timeout,),) = query(session.cursor, _SQL["lock_timeout"], tables)

@@ -48,7 +48,7 @@ def choose_session(transaction: Transaction, info: StatementInfo, cursor: Any) -
 
 
 def _prepare_local_query(transaction: Transaction, info: ReadInfo, cursor: Any) -> bool:
-    """Wait until this host's copy is fresh enough for a query. Returns False if it must run on the primary."""
+    """Wait until this host's copy is fresh enough for a query. Return False if it must run on the primary."""
     if transaction.router.reads_on_primary or info.needs_primary:
         return False
     if info.names_read_only and info.word != "SHOW":  # the statement would see the mode of raftlog's own transaction
@@ -107,7 +107,7 @@ def read_only_block(session: Session) -> AbstractContextManager[None]:
 def _run_with_prefix(session: Session, call: Call) -> bool:
     """Run a query in one message with _READ_ONLY_PREFIX, and remove all traces of that prefix from the cursor.
 
-    Returns False if the query has failed with an error that has a position, because that error quotes the prefix.
+    Return False if the query has failed with an error that has a position, because that error quotes the prefix.
     """
     try:
         call._replace(sql=_READ_ONLY_PREFIX + call.sql).run_in(session)
@@ -124,7 +124,7 @@ def _run_with_prefix(session: Session, call: Call) -> bool:
 
 
 def note_settings_changed(router: Router, session: Session, info: StatementInfo) -> None:
-    """Call this after a statement that may have changed a setting, so that the other session follows."""
+    """Record that a statement may have changed a setting, so that the connection's other session gets it too."""
     if isinstance(info, ReadInfo) and info.sets_time_zone:
         router.time_zone_changed(session)
         return

@@ -115,7 +115,11 @@ def _for_other_hosts(sql: str, call: Call) -> str:
 
 
 def _note_sequence_positions(session: Session) -> None:
-    """Keep a repeated statement from taking values that the transaction's earlier rows already have."""
+    """Record the current positions of the sequences that the transaction has used, ahead of a schema statement.
+
+    When other hosts repeat the statement, it could otherwise take values that the transaction's earlier rows already
+    have.
+    """
     if not session.capture.has_writes:
         return
     try:
@@ -178,5 +182,5 @@ def _run_if_only_temporary(current: CurrentTransaction, call: Call) -> bool:
 
 
 def _names_temporary_schema(sql: str) -> bool:
-    """Naming that schema is the only way to call a temporary function."""
+    """Return whether the SQL names the schema pg_temp, which is the only way to call a temporary function."""
     return Words(postgresql_tokens(sql)).has(("PG_TEMP",), (".",))

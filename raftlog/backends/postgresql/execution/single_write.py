@@ -40,7 +40,7 @@ _unmatched: set[str] = set()
 def try_to_run(transaction: Transaction, call: Call) -> bool:
     """Run the statement in a new transaction, and prepare that transaction. The caller commits.
 
-    Returns False if the statement must take the usual path. The statement has then had no effect, and no transaction is
+    Return False if the statement must take the usual path. The statement has then had no effect, and no transaction is
     open.
     """
     router = transaction.router
@@ -121,7 +121,7 @@ def _may_exceed_row_limit(schema: Schema, call: Call) -> bool:
 def _send(transaction: Transaction, call: Call) -> bool:
     """Send the message.
 
-    Returns False if it has failed, and the statement should run again on the usual path.
+    Return False if it has failed, and the statement should run again on the usual path.
     """
     session = transaction.session
     beginning = [f"{session.discard_sequences_sql(session.epoch)}BEGIN", START]

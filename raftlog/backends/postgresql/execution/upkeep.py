@@ -12,7 +12,10 @@ COMMAND_KEYWORDS = ("ANALYZE", "ANALYSE", "VACUUM")
 
 
 def after_statement(transaction: Transaction, sql: str) -> None:
-    """Call this once the statement has succeeded on this connection."""
+    """Have the other hosts repeat an ANALYZE or VACUUM that has succeeded on this connection.
+
+    Inside a transaction, it is proposed after the commit.
+    """
     router = transaction.router
     session = router.last if transaction.in_autocommit and router.is_pinned else transaction.session
     search_path, role = session.fetch_row("SELECT current_setting('search_path'), current_user")

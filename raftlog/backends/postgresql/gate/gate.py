@@ -82,7 +82,10 @@ def create_statements(project_schema: str) -> tuple[str, ...]:
 
 
 def is_prepared(gid: str) -> bool:
-    """Return False for a transaction that PostgreSQL cannot prepare, and that waits for the node instead."""
+    """Return whether `gid` is that of a prepared transaction.
+
+    A transaction that PostgreSQL cannot prepare waits for the node instead.
+    """
     return not gid.endswith(UNPREPARED)
 
 
@@ -187,7 +190,7 @@ class Gate:
         return bool(self._run(_SQL["is_held"], table_of(epoch)).fetchall()[0][0])
 
     def drain(self, seconds: float) -> bool:
-        """Close the gate if all transactions end within this time. New ones wait. Returns whether it is closed."""
+        """Close the gate if all transactions end within this time. New ones wait. Return whether it is closed."""
         try:
             for (table,) in self._run(_SQL["gates"]).fetchall():
                 self._run(f"SET LOCAL lock_timeout = {round(seconds * 1000)}; DROP TABLE IF EXISTS {table}")
@@ -250,7 +253,7 @@ class Gate:
             self._finish("ROLLBACK", gid)
 
     def commit(self, gid: str, *, changes_schema: bool) -> bool:
-        """Commit a transaction, unless that has been done. Returns False if the server has lost it."""
+        """Commit a transaction, unless that has been done. Return False if the server has lost it."""
         if changes_schema:  # no connection may use its cached catalog until the commit is done
             self._run("SELECT setval('raftlog.schema_xid', %s)", _NEVER_VISIBLE)
         try:

@@ -10,7 +10,7 @@ from psycopg.sql import quote
 def finish_prepared(cursor: psycopg.Cursor[Any], command: str, gid: str, own_role: str = "") -> str:
     """Run COMMIT PREPARED or ROLLBACK PREPARED, if need be as the transaction's owner, which PostgreSQL requires.
 
-    Returns the session's `role` setting if it had to switch, or else "". Passing that as `own_role` in later calls
+    Return the session's `role` setting if it had to switch, or else "". Passing that as `own_role` in later calls
     avoids a first attempt that fails.
     """
 

@@ -53,7 +53,7 @@ def create_statements(project_schema: str) -> tuple[str, ...]:
 
 
 def try_commit(parameters: dict[str, Any], min_index: int) -> Failure | None:
-    """Connect with these psycopg parameters and commit. Returns None on success, within about twice TIMEOUT.
+    """Connect with these psycopg parameters and commit. Return None on success, within about twice TIMEOUT.
 
     The server must have applied the log up to `min_index`.
     """

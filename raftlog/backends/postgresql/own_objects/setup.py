@@ -46,7 +46,7 @@ def transaction_block(cursor: psycopg.Cursor, begin: str) -> Iterator[None]:
 
 
 def own_schema(cursor: psycopg.Cursor) -> str:
-    """The schema of raftlog's tables: the project's own one, whatever the database session's search_path is."""
+    """Return the schema of raftlog's tables, which is the project's own, whatever the session's search_path is."""
     return str(cursor.execute(f"SELECT {_SQL['project_schema']}".encode()).fetchall()[0][0])
 
 
@@ -74,7 +74,7 @@ def describe_session(cursor: psycopg.Cursor, then: str = "") -> SessionInfo:
 
 
 def _make_functions(cursor: psycopg.Cursor, schema: str) -> None:
-    """Replace no function if the schema's comment shows that they are current.
+    """Create or replace raftlog's functions, unless the schema's comment shows that they are current.
 
     Replacing one may wait for a migration that has used the function in a trigger, while that migration waits for this
     node.

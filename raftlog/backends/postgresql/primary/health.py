@@ -34,7 +34,10 @@ SURVEY_TIMEOUT: Final = TIMEOUT + 0.5  # seconds after which a probe that the le
 
 
 class PrimaryProbe(Component):
-    """The `primary-probe` thread owns all fields, which others read without a lock. `send` also reaches this node."""
+    """The component that regularly tries to commit on the primary's server.
+
+    The `primary-probe` thread owns all fields, which others read without a lock. `send` also reaches this node.
+    """
 
     def __init__(
         self, settings: Settings, service: RaftServer, supervisor: PrimarySupervisor, send: SendToPeer

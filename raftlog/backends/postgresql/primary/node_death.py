@@ -28,7 +28,10 @@ class NodeWatch:
         self.has_terminated = False  # set before the session ends, so that its own thread knows the reason
 
     def check(self) -> None:
-        """Called now and then by another thread, while the transaction is open."""
+        """Terminate the transaction's session on the primary if this host's node has died.
+
+        Another thread calls this periodically while the transaction is open.
+        """
         session = self._session
         # A local session has no address. It need not be ended, because the next primary ignores this server's locks.
         # A session behind a pooler has no known process ID, so it cannot be ended.

@@ -4,7 +4,7 @@ from raftlog.raft.server.node_request import NodeRequest
 
 
 class GetPublishedAddress(NodeRequest[str], frozen=True, tag="published_address"):
-    """The answer is the connection string with which other hosts reach the node's server."""
+    """Ask a node for the connection string with which other hosts reach its server."""
 
 
 class DrainPrimary(NodeRequest[bool], frozen=True, tag="drain_primary"):
@@ -15,7 +15,7 @@ class DrainPrimary(NodeRequest[bool], frozen=True, tag="drain_primary"):
 
 
 class ProbeServers(NodeRequest[dict[str, str]], frozen=True, tag="probe_servers"):
-    """The answer has the error of a commit on each member's server, which is "" after a success."""
+    """Ask a node to try a commit on these members' servers. The answer has each error, or "" for a success."""
 
     addresses: dict[str, str]  # by node ID
 
@@ -27,6 +27,6 @@ class ReportCommitFailure(NodeRequest[bool], frozen=True, tag="report_commit_fai
 
 
 class NotePrimaryMove(NodeRequest[None], frozen=True, tag="note_primary_move"):
-    """Every voter is told, because any of them may be the next to decide."""
+    """Tell a voter that the primary has moved. Every voter is told, because any of them may be the next to decide."""
 
     moves: int  # in the current series

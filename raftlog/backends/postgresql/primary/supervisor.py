@@ -89,7 +89,10 @@ class FailingServers:
 
 
 class PrimarySupervisor(Component):
-    """The `primary` thread owns all fields but `failing_servers`. Other threads read `primary` without a lock."""
+    """The component that follows the primary in the log, and takes over that role when this node leads.
+
+    The `primary` thread owns all fields but `failing_servers`. Other threads read `primary` without a lock.
+    """
 
     # Without this thread, nothing would close a former primary's gate or resolve its prepared transactions, and this
     # node could lead without ever taking over. Once the node has stopped, the other members replace it.
@@ -202,7 +205,7 @@ class PrimarySupervisor(Component):
         return self._gate
 
     def _check(self) -> bool:
-        """Follow the primary in the log, and take over if this node leads. Returns whether it is about to change."""
+        """Follow the primary in the log, and take over if this node leads. Return whether it is about to change."""
         gate = self._ensure_connected()
         recent = self._refresh(gate)
         primary = recent.primary
@@ -273,7 +276,7 @@ class PrimarySupervisor(Component):
             return progress is not None and progress.acked_round > 0
 
     def _propose(self, step: Primary | Abort, flags: int = 0) -> bool:
-        """Commit a step. Returns False if the outcome is unknown; the next check shows whether it is still needed."""
+        """Commit a step. Return False if the outcome is unknown; the next check shows whether it is still needed."""
         write_set = WriteSet.of_steps([step], flags=flags)
         try:
             self._log.commit(write_set, encode_write_set(write_set))
@@ -285,6 +288,9 @@ class PrimarySupervisor(Component):
 
 
 def _is_ready(raft: Raft) -> bool:
-    """Whether this node leads, intends to stay, and has applied what earlier leaders have committed. Monitor: held."""
+    """Return whether this node leads, intends to stay, and has applied what earlier leaders have committed.
+
+    Monitor: held.
+    """
     leadership = raft.leadership
     return leadership is not None and not leadership.transfer_to and raft.last_applied >= leadership.first_own_index

@@ -178,7 +178,7 @@ class ConcurrentIndex:
 
 
 def _wait_for_builds(node: Settings, build: Build) -> dict[str, str]:
-    """Repeat the request until no node is still building the index. Returns each node's status."""
+    """Repeat the request until no node is still building the index. Return each node's status."""
     pause = MIN_PAUSE
     while True:
         statuses = send(node, BuildIndex(build, everywhere=True), timeout=ASK_TIMEOUT)

@@ -100,13 +100,16 @@ class IndexBuilder(Component):
         return clock.monotonic() - self._requested_at >= ABANDONED_AFTER
 
     def _drop_abandoned_indexes(self) -> None:
-        """If a table is in use, give up soon, because the table's other users wait behind the DROP. _main() retries."""
+        """Try to drop the indexes that no entry has adopted.
+
+        If a table is in use, give up soon, because the table's other users wait behind the DROP. _main() retries.
+        """
         with contextlib.suppress(psycopg.Error), connected(self._alias) as connection:
             connection.execute("SET lock_timeout = 100")
             drop_unfinished(connection)
 
     def _run_build(self, build: Build) -> str:
-        """Catch up with the log, and create the index. Returns BUILT, or the reason for the failure."""
+        """Catch up with the log, and create the index. Return BUILT, or the reason for the failure."""
         deadline = clock.monotonic() + CATCH_UP_TIMEOUT
         while self._state.raft.last_applied < build.after:
             if not self._pause_and_check(build) or clock.monotonic() > deadline:
@@ -136,6 +139,6 @@ class IndexBuilder(Component):
         return BUILT
 
     def _pause_and_check(self, build: Build) -> bool:
-        """Sleep for POLL seconds. Returns False if the node is stopping, or the build is replaced or abandoned."""
+        """Sleep for POLL seconds. Return False if the node is stopping, or the build is replaced or abandoned."""
         is_stopping = self.stopping.wait(POLL)
         return not is_stopping and build == self._build and not self._is_abandoned()

@@ -57,7 +57,10 @@ class ServerRoles(msgspec.Struct, frozen=True):
 
 
 class DescribeRoles(NodeRequest[dict[str, ServerRoles | None]], frozen=True, tag="describe_roles"):
-    """The answer is by node ID, and has None for a server whose roles are unknown."""
+    """Ask a node which roles its server has.
+
+    The answer is by node ID, and has None for a server whose roles are unknown.
+    """
 
     everywhere: bool = False  # whether to include the servers of the node's peers
 
@@ -236,7 +239,7 @@ class RoleCheck:
         self._met = required_by_schema(cursor) if scope.is_whole else {}
 
     def refusal(self, sql: str, info: StatementInfo) -> str:
-        """Call this after the statement. Returns why it must be rolled back, or ""."""
+        """Return why the statement that has just run must be rolled back, or "" if every host can repeat it."""
         cursor = self._cursor
         named = _required_by_text(cursor, sql, info)
         new = self._new_requirements(named) | required_to_act_as(cursor, self._role)

@@ -55,7 +55,10 @@ def _missing_settings(server: PublishedServer, attempts: Mapping[str, Attempt]) 
 def _missing_hba_lines(
     settings: Settings, clients: Mapping[str, str], server: PublishedServer, attempts: Mapping[str, Attempt]
 ) -> list[str]:
-    """Admit each client that pg_hba.conf has refused, and each that did not get far enough to find out."""
+    """Return the lines that a server's pg_hba.conf needs in order to admit its clients.
+
+    They cover each client that was refused, and each that did not get far enough to find out.
+    """
     lines_for = partial(hba_lines, server.database, requires_tls=needs_tls(settings) and server.ssl == "on")
     lines = []
     for node_id, address in sorted(clients.items()):

@@ -72,13 +72,13 @@ type Attempt = ServerInfo | InspectionFailure
 
 
 class DescribeServer(NodeRequest[PublishedServer], frozen=True, tag="describe_database_server"):
-    """See describe_own_server()."""
+    """Ask a node to inspect its own server, with describe_own_server()."""
 
     timeout: float
 
 
 class TryServers(NodeRequest[dict[str, ServerInfo]], frozen=True, tag="try_database_servers"):
-    """See try_servers()."""
+    """Ask a node to connect to these members' servers, with try_servers()."""
 
     addresses: dict[str, str]
     timeout: float

@@ -16,7 +16,10 @@ ABORT: Final = "DO $$ BEGIN RAISE 'raftlog aborts this transaction, whose last s
 
 
 def refuse_and_abort(session: Session, reason: str) -> NoReturn:
-    """Fail a statement that has already run, as an error of the server would."""
+    """Abort the transaction and raise NotReplicable for a statement that has already run.
+
+    The transaction is left as an error of the server would leave it.
+    """
     with suppress(errors.RaiseException):
         session.run(ABORT)
     raise NotReplicable(reason)
@@ -24,7 +27,7 @@ def refuse_and_abort(session: Session, reason: str) -> NoReturn:
 
 @contextmanager
 def aborting_on_refusal(session: Session) -> Iterator[None]:
-    """Wrap checks of a statement that has already run, which may raise NotReplicable."""
+    """Abort the transaction if the block, which checks a statement that has already run, raises NotReplicable."""
     try:
         yield
     except NotReplicable as refusal:
@@ -33,10 +36,10 @@ def aborting_on_refusal(session: Session) -> Iterator[None]:
 
 @contextmanager
 def abort_on_error(session: Session, savepoint: str) -> Iterator[None]:
-    """Wrap a statement that runs in one of raftlog's savepoints.
+    """Abort the enclosing transaction or savepoint if the block's statement fails in one of raftlog's savepoints.
 
-    An error aborts only raftlog's savepoint. On the stock backend, it would abort the enclosing transaction or
-    savepoint, which releases its locks. This therefore aborts that too.
+    The error itself aborts only raftlog's savepoint. On the stock backend it would abort the enclosing one, and so
+    release its locks.
     """
     try:
         yield

@@ -88,7 +88,7 @@ def _await_entry_sql(index: int) -> str:
 
 
 def _await_gate_sql(index: int, epoch: int, *, counts_writes: bool = True) -> str:
-    """Like _await_entry_sql(), but also require that the gate is open, and end the separate transaction.
+    """Return the SQL of _await_entry_sql(), followed by a check that the gate is open and by a COMMIT.
 
     With `counts_writes`, the last query is COUNT_WRITES, which would fix the next transaction's snapshot. The server
     resets that count only between messages.
@@ -167,9 +167,9 @@ class Router:
         return self.log.node_id if session is self.local or self._primary is None else self._primary.node_id
 
     def note_effects(self, effects: SessionEffects) -> bool:
-        """Call this before a statement runs.
+        """Record what a statement may do to its session. Call this before the statement runs.
 
-        Returns whether the statement names a custom setting for the first time.
+        Return whether the statement names a custom setting for the first time.
         """
         self.is_pid_known |= Effect.PID in effects.flags
         self._sets_idle_timeout |= "idle_session_timeout" in effects.setting_names
@@ -186,7 +186,10 @@ class Router:
         self.has_own_state |= is_certain
 
     def time_zone_changed(self, session: Session) -> None:
-        """Like settings_changed(), for the one setting that a remote session gets anyway when it is opened."""
+        """Record that a statement has changed the time zone of `session`.
+
+        Unlike other settings, it need not be copied to a remote session that is opened later, which gets it anyway.
+        """
         if self._remote is not None:
             self.settings_changed(session)
         self.has_own_state = True
@@ -246,7 +249,10 @@ class Router:
             self._drop_remote()
 
     def check_pin(self) -> None:
-        """Outside a transaction, raise psycopg.OperationalError if the session that pins the connection is lost."""
+        """Raise psycopg.OperationalError if the session that pins the connection is lost.
+
+        Call this outside a transaction.
+        """
         if self.is_pinned:
             self._catch_up()
             self.last.has_ended()  # marks the session as closed if the server has ended it
@@ -349,7 +355,7 @@ class Router:
 
         No transaction is open yet, so the base is unknown, which is 0. The caller has checked `can_reuse_session`.
 
-        Returns None unless the session is still on the primary. Raises ReadNotConfirmed, psycopg.OperationalError.
+        Return None unless the session is still on the primary. Raises ReadNotConfirmed, psycopg.OperationalError.
         """
         session = self.last
         # A server that ends an idle session first sends an error. Only begin() can then continue on a new one.
@@ -422,7 +428,7 @@ class Router:
         return primary
 
     def await_fresh(self) -> None:
-        """Before a later statement of a transaction, wait for the primary's server as begin() does.
+        """Wait for the primary's server as begin() does, before a later statement of a transaction.
 
         Raises PrimaryLost, ReadNotConfirmed, errors.QueryCanceled.
         """
@@ -562,13 +568,13 @@ class InlineRouter(Router):
         return Begun(self.local, 0, base, schema_version, can_prepare=False, catalog_writes=catalog_writes)
 
     def check_pin(self) -> None:
-        """The local session is the only one."""
+        """Do nothing, because the local session is the only one."""
 
     def await_fresh(self) -> None:
-        """No other server can be ahead."""
+        """Do nothing, because no other server can be ahead."""
 
     def confirm(self, *, accepts_lease: bool = True) -> None:
-        """No other server can become the primary."""
+        """Do nothing, because no other server can become the primary."""
 
     def confirm_lock(self, begun: Begun) -> None:
-        """No other server can grant the lock."""
+        """Do nothing, because no other server can grant the lock."""

@@ -94,7 +94,7 @@ class Session:
         return [self.rows_of(result) for result in results if result.status == ExecStatus.TUPLES_OK]
 
     def fetch_row(self, sql: str) -> tuple[Any, ...]:
-        """Like run(), but return only the first row of the first query."""
+        """Send statements as run() does, and return the first row of the first query."""
         row: tuple[Any, ...] = self.run(sql)[0][0]
         return row
 

@@ -49,7 +49,10 @@ class TypeOids:
         return psycopg_internals.renumber_adapters(adapters, new_oids)
 
     def forget(self) -> None:
-        """Call this after a schema change, which may have dropped a type and created it again."""
+        """Clear the cached OIDs.
+
+        Call this after a schema change, which may have dropped a type and created it again.
+        """
         self._by_name.clear()
 
     def _look_up(self, type_name: str) -> _Oids | None:

@@ -172,13 +172,13 @@ def install(
 
 
 def resume_install(alias: str, base_index: int) -> None:
-    """install() never moves its snapshot, so the pull thread finds the file and starts over."""
+    """Do nothing, because install() never moves its snapshot. The pull thread finds the file and starts over."""
 
 
 def replace(
     alias: str, path: Path, header: SnapshotHeader, on_progress: Progress, move_aside: Callable[[], None]
 ) -> Position:
-    """Like install(), after `move_aside` has made a copy of the old database."""
+    """End the open transactions, have `move_aside` make a copy of the old database, and install the snapshot."""
     with snapshot_session(alias, f"the transactions on DATABASES[{alias!r}] could not be ended") as connection:
         port_of(connections[alias]).end_transactions(connection)  # a prepared one may have locked a table
     move_aside()
@@ -363,7 +363,7 @@ def _empty_schemas(connection: psycopg.Connection[Any]) -> None:
 def _restore(
     connection: psycopg.Connection[Any], alias: str, path: Path, header: SnapshotHeader, on_progress: Progress
 ) -> Position:
-    """Begin a transaction, and load the snapshot in it. Returns the snapshot's position."""
+    """Begin a transaction, and load the snapshot in it. Return the snapshot's position."""
     replaced.drop(connection)  # what an interrupted installation has left
     connection.execute("BEGIN READ WRITE; SET LOCAL client_min_messages = warning")
     connection.execute("SET LOCAL backend_flush_after = 256")  # pages, which is the maximum (rule: large files)

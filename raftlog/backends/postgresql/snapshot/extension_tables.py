@@ -38,7 +38,7 @@ def _extension_tables(connection: psycopg.Connection[Any]) -> list[_ExtensionTab
 
 
 def write_rows(connection: psycopg.Connection[Any], file: IO[bytes]) -> list[str]:
-    """Write the start of a dump. Returns the options that make pg_dump leave out the rows of these tables."""
+    """Write the start of a dump. Return the options that make pg_dump leave out the rows of these tables."""
     tables = {
         f"{quoted(table.schema)}.{quoted(table.name)}": table.is_replicated for table in _extension_tables(connection)
     }
@@ -74,7 +74,7 @@ def write_triggers(connection: psycopg.Connection[Any], file: IO[bytes]) -> None
 
 
 def drop_extensions_missing_from(connection: psycopg.Connection[Any], snapshot_tables: Collection[str]) -> bool:
-    """Drop each extension with a replicated table that is not in `snapshot_tables`. Returns whether there was one.
+    """Drop each extension with a replicated table that is not in `snapshot_tables`. Return whether there was one.
 
     If a snapshot lacks such a table, no other host has its rows. The names are those of name_in_header().
     """

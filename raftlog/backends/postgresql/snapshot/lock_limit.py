@@ -34,7 +34,7 @@ class LockUsage(NamedTuple):
 
     @property
     def recommended(self) -> int:
-        """The value for max_locks_per_transaction."""
+        """The value to recommend for max_locks_per_transaction."""
         return math.ceil(HEADROOM * self.per_transaction * self.needed / (MAX_SHARE * self.available))
 
     def describe(self) -> str:
@@ -45,7 +45,7 @@ class LockUsage(NamedTuple):
 
 
 def measure(alias: str) -> LockUsage:
-    """Raises psycopg.Error, SettingsError."""
+    """Return how many locks a restore needs, and how many the server has. Raises psycopg.Error, SettingsError."""
     with connected(alias) as connection:
         connection.execute("SET jit = off")
         [row] = connection.execute(_SQL["lock_usage"].encode()).fetchall()

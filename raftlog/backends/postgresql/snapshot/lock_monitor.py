@@ -14,7 +14,10 @@ INTERVAL: Final = 15.0  # seconds
 
 
 class LockMonitor(Component):
-    """The `lock-limit` thread owns `_shortage`, which others read without a lock."""
+    """The component that periodically compares the locks that a restore needs with the server's limit.
+
+    The `lock-limit` thread owns `_shortage`, which others read without a lock.
+    """
 
     def __init__(self, settings: Settings, on_death: OnDeath) -> None:
         super().__init__(settings.node_id, on_death)

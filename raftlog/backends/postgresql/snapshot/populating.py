@@ -23,7 +23,10 @@ _SQL: Final = load_sql(__name__)
 
 
 def populate_all(connection: psycopg.Connection[Any], tables: list[int]) -> None:
-    """Try the query of each view. Of the tables with these OIDs, only those of extensions have rows, and keep them."""
+    """Try to refresh each materialized view, and delete any rows that their queries write to these tables.
+
+    `tables` are OIDs. Only the tables of extensions have rows at this point, and they keep them.
+    """
     before = _with_rows(connection, tables)
     for view in _waiting_for_query(connection):
         _try_refresh(connection, f"REFRESH MATERIALIZED VIEW {view}".encode())

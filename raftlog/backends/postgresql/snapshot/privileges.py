@@ -23,7 +23,7 @@ _MAINTAIN_IN_LIST: Final = re.compile(rb"(,MAINTAIN|\bMAINTAIN,)(?=[A-Z,]* ON TA
 
 
 def prepare(connection: psycopg.Connection[Any]) -> None:
-    """Call this before the dump is loaded."""
+    """Reset the default privileges and the owner of `public`, and open the schemas, before a dump is loaded."""
     reset_default_privileges(connection)
     _run_generated_sql(connection, _SQL["reset_public_owner"])
     open_schemas(connection)
@@ -66,9 +66,10 @@ def restore_grants(connection: psycopg.Connection[Any], sql: bytes) -> None:
 
 
 def create_extension(connection: psycopg.Connection[Any], sql: bytes, owner: str) -> None:
-    """A dump has no owners of extensions.
+    """Run a dump's CREATE EXTENSION as `owner` or, if that role lacks the privilege, as the node's role.
 
-    Prefer the project's role, so that the project's migrations can alter or drop them.
+    A dump names no owners of extensions. The project's role is preferred, so that the project's migrations can alter or
+    drop them.
     """
     try:
         with connection.transaction():

@@ -14,7 +14,7 @@ from raftlog.exceptions.storage import SnapshotError
 
 @contextlib.contextmanager
 def scratch_database(alias: str) -> Iterator[str]:
-    """Create an empty database on the same server, and drop it afterwards. Yields its name."""
+    """Create an empty database on the same server, and drop it afterwards. Yield its name."""
     with snapshot_session(alias, f"could not create a scratch database next to DATABASES[{alias!r}]") as connection:
         # A fixed name lets the next run drop what a killed run left behind. The lock serializes concurrent runs.
         oid = fetch_value(connection, "SELECT oid FROM pg_database WHERE datname = current_database()")

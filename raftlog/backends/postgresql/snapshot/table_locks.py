@@ -26,7 +26,10 @@ _SQL: Final = load_sql(__name__)
 
 
 class LockConflict(SnapshotError):
-    """The snapshot must close its connection, which releases its locks, and start again."""
+    """A snapshot's locks conflict with another session's.
+
+    The snapshot must close its connection, which releases its locks, and start again.
+    """
 
 
 def is_primary(connection: psycopg.Connection[Any]) -> bool:
@@ -35,7 +38,10 @@ def is_primary(connection: psycopg.Connection[Any]) -> bool:
 
 @contextmanager
 def locked_snapshot(connection: psycopg.Connection[Any], meanwhile: Callable[[], object]) -> Iterator[None]:
-    """Like begin_consistent(), with all tables locked first. `meanwhile` is called in a wait. Raises LockConflict."""
+    """Lock all tables, and begin a read-only transaction for the block as begin_consistent() does.
+
+    `meanwhile` is called periodically during a wait. Raises LockConflict.
+    """
     connection.execute(f"SET lock_timeout = {round(LOCK_TIMEOUT * 1000)}".encode())
     _take_backup_lock(connection, meanwhile)
     _begin_with_table_locks(connection)
@@ -46,7 +52,10 @@ def locked_snapshot(connection: psycopg.Connection[Any], meanwhile: Callable[[],
 
 
 def _take_backup_lock(connection: psycopg.Connection[Any], meanwhile: Callable[[], object]) -> None:
-    """Wait for the transactions that truncate or alter tables. Each timeout lets the ones queued behind this pass."""
+    """Take the backup lock, which waits for the transactions that truncate or alter tables.
+
+    Each time that the wait times out, the transactions that are queued behind it can proceed.
+    """
     while True:
         with suppress(errors.LockNotAvailable):
             connection.execute(BEGIN_BACKUP.encode())

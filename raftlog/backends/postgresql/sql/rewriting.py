@@ -149,7 +149,10 @@ def _restored(sql: str, language: str) -> str:
 
 
 def rewrite_definitions(cursor: psycopg.Cursor[Any]) -> None:
-    """Call this after each schema statement."""
+    """Put raftlog's functions in place of NOTIFY and pg_notify() in the project's stored definitions.
+
+    Call this after each schema statement.
+    """
     _replace_definitions(cursor, "pg_catalog", rewritten)
 
 

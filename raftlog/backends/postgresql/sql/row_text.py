@@ -31,12 +31,12 @@ _SPECIAL: Final = re.compile(r'["\\(),\s]', re.ASCII)
 
 
 def count_records(records: str) -> int:
-    """The number of composite values that SEPARATOR joins."""
+    """Return the number of composite values in a text that joins them with SEPARATOR."""
     return records.count(_BETWEEN_RECORDS) + 1
 
 
 def parse_records(records: str) -> list[Image]:
-    """The fields of each of the composite values that SEPARATOR joins, as text."""
+    """Return the fields, as text, of each composite value in a text that joins them with SEPARATOR."""
     # Every other piece is outside the quotes. Its commas become NUL, which no text of PostgreSQL contains.
     pieces = records[1:-1].split('"')
     pieces[::2] = '"'.join(pieces[::2]).replace(",", "\0").split('"')
@@ -47,7 +47,7 @@ def parse_records(records: str) -> list[Image]:
 
 
 def fields(record: str) -> Image:
-    """The fields of one composite value, as text."""
+    """Return the fields of one composite value, as text."""
     return parse_records(record)[0]
 
 
@@ -56,7 +56,7 @@ def _unquoted(field: str) -> str:
 
 
 def record(values: Iterable[str | None]) -> str:
-    """The literal of a composite value, as record_out writes it."""
+    """Return the literal of a composite value, as record_out writes it."""
     return f"({','.join(map(_field, values))})"
 
 

@@ -51,7 +51,10 @@ def combine(first: Effect, second: Effect) -> Effect:
 
 
 class SessionEffects(NamedTuple):
-    """`setting_names` names the settings that the SQL sets, also with SET LOCAL, in lowercase."""
+    """What some SQL may leave in its database session.
+
+    `setting_names` names the settings that the SQL sets, also with SET LOCAL, in lowercase.
+    """
 
     flags: Effect = Effect(0)
     setting_names: frozenset[str] = frozenset()

@@ -280,7 +280,7 @@ def _prevents_prepare(words: Words) -> bool:
 
 
 def _has_write(words: Words) -> bool:
-    """The UPDATE in FOR UPDATE and FOR NO KEY UPDATE only locks rows."""
+    """Return whether a statement has a keyword that writes. FOR UPDATE and FOR NO KEY UPDATE only lock rows."""
     return any(words[at] in _WRITES and words[at - 1] not in ("FOR", "KEY") for at in range(len(words)))
 
 
@@ -337,7 +337,7 @@ def _phrase(words: Words) -> str:
 
 
 def _may_select_into(words: Words) -> bool:
-    """Whether a query has an INTO other than that of a common table expression which writes."""
+    """Return whether a query has an INTO other than that of a common table expression which writes."""
     return any(
         _is_into(words, at) and not (words[at - 2] == "(" and words[at - 1] in ("INSERT", "MERGE"))
         for at in range(len(words))
@@ -392,14 +392,14 @@ def extension_name(words: Words) -> str:
 
 
 def _grants_on_server(words: Words) -> bool:
-    """Whether a GRANT or REVOKE is about membership in a role, or another object that no snapshot contains."""
+    """Return whether a GRANT or REVOKE is about membership in a role, or another object that no snapshot contains."""
     on = words.find(("ON",))
     is_table_name = words[on + 2] in ("TO", "FROM", ",", ".")
     return on < 0 or (words[on + 1] in ("DATABASE", "TABLESPACE", "PARAMETER") and not is_table_name)
 
 
 def _writes_to_own(word: str, words: Words) -> bool:
-    """Whether a statement may write to raftlog's own tables, or name another object of its schema."""
+    """Return whether a statement may write to raftlog's own tables, or name another object of its schema."""
     names = {words.text(position) for position, token in enumerate(words.tokens) if token.kind != TokenKind.STRING}
     if word in ("CREATE", "ALTER", "DROP", "TRUNCATE", "UPDATE", "DELETE", "INSERT") and names.intersection(OWN_TABLES):
         return True

@@ -49,7 +49,7 @@ def raise_if_refused(error: psycopg.Error) -> None:
 
 
 class CatalogGuard:
-    """The guard of one transaction."""
+    """Checks that one transaction writes to the catalogs only in statements that raftlog observes."""
 
     def __init__(self, begun: Begun) -> None:
         self._session = begun.session
@@ -67,7 +67,10 @@ class CatalogGuard:
 
     @property
     def checks_without_writes(self) -> list[str]:
-        """Like `checks`, for a transaction whose statements have only read. These need no further call."""
+        """The queries that detect an unobserved change in a transaction whose statements have only read.
+
+        Unlike `checks`, they need no call of check_still_idle().
+        """
         return self.checks or [_SQL["check_without_count"].format(version=self._first_version)]
 
     def check_still_idle(self, schema_version: int | None) -> None:
@@ -81,7 +84,10 @@ class CatalogGuard:
 
     @contextmanager
     def allowing_changes(self) -> Iterator[None]:
-        """Wrap a statement whose changes to the catalogs are replicated, refused, or meant for this server only."""
+        """Let the block change the catalogs, after checking that there has been no unobserved change.
+
+        Use this for a statement whose changes are replicated, refused, or meant for this server only.
+        """
         if self._is_paused:  # an outer block covers this one
             yield
             return
@@ -98,7 +104,7 @@ class CatalogGuard:
             self.resume()
 
     def pause_if_unchanged(self, count: int) -> None:
-        """Like the beginning of allowing_changes(), for a caller that has just read the count itself.
+        """Pause the guard as allowing_changes() does, given a count of catalog writes that the caller has just read.
 
         After an unobserved change, the guard stays in force, so that the commit fails.
         """

@@ -26,7 +26,7 @@ _BLOCKS_OTHERS: Final = (
 
 
 class PostgreSQLGroup(GroupPort):
-    """GroupPort documents the methods. `wrapper` is the DatabaseWrapper."""
+    """The GroupPort for PostgreSQL. GroupPort documents the methods, and `wrapper` is the DatabaseWrapper."""
 
     def __init__(self, wrapper: Any, term: int) -> None:
         self._wrapper = wrapper

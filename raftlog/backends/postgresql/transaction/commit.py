@@ -100,7 +100,7 @@ class WriteSetSender(Protocol):
     def applier(self) -> TransactionApplier: ...
 
     def send_write_set(self, write_set: WriteSet) -> ApplyResult:
-        """Split a write set into entries, and pass each to Commit.send_entry(). Returns the result of the last."""
+        """Split a write set into entries, and pass each to Commit.send_entry(). Return the result of the last."""
 
     def conflict_error(self, apply_result: ApplyResult) -> Exception:
         """Count a conflict, and return the exception for it."""
@@ -252,9 +252,10 @@ class Commit:
     # The last statements
 
     def _forbid_writes_sql(self) -> list[str]:
-        """PREPARE and COMMIT fire pending triggers, and COMMIT finishes held cursors, when capture has already ended.
+        """Return the statements that keep the transaction from writing or notifying any more.
 
-        Both would first release any open savepoint, which restores the access mode from before that savepoint. Once
+        PREPARE and COMMIT fire pending triggers, and COMMIT finishes held cursors, when capture has already ended. Both
+        would first release any open savepoint, which restores the access mode from before that savepoint. Once
         `raftlog.capture` is empty, notifications are rejected too, although a read-only transaction may send them.
         """
         return [*self._current.pending.release_all(), "SET TRANSACTION READ ONLY", "SET LOCAL raftlog.capture = ''"]
@@ -273,7 +274,10 @@ class Commit:
     # The three ways to commit
 
     def _commit_writes(self, gid: str, final: FinalState, *, can_prepare: bool) -> None:
-        """The primary's node commits the transaction when applying the transaction's entry."""
+        """Propose the transaction's write set, and wait until the primary's server has committed it.
+
+        The primary's node commits the transaction when it applies the entry.
+        """
         if not can_prepare:
             self._check_can_commit_unprepared(final)
         if self._current.altering is None:
@@ -399,7 +403,10 @@ class Commit:
     # LISTEN
 
     def _run_listens(self) -> None:
-        """A transaction's LISTEN and UNLISTEN take effect when it commits, on this host."""
+        """Run the transaction's LISTEN and UNLISTEN statements on this host's server.
+
+        They are run only now, because they take effect when the transaction commits.
+        """
         for sql in self._current.pending.listens:
             self._router.has_own_state = True
             self._router.local.run(sql)

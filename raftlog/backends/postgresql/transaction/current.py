@@ -84,7 +84,9 @@ class CurrentTransaction:
         return self.altering
 
     def update_base(self) -> None:
-        """Call this before a statement that may move a sequence back (rule: sequences).
+        """Advance the transaction's base to the latest committed entry.
+
+        Call this before a statement that may move a sequence back (rule: sequences).
 
         The other hosts follow only if no entry after the base has changed rows. The primary's apply metadata, from
         which the base was taken, may lack the latest commits.
@@ -96,7 +98,7 @@ class CurrentTransaction:
     # The effects of statements
 
     def note_statement(self, info: StatementInfo) -> bool:
-        """Note what a statement is about to do. Returns whether it may run the project's functions or triggers."""
+        """Note what a statement is about to do. Return whether it may run the project's functions or triggers."""
         effects = self.effects
         effects.has_write_statement |= info.kind in (StatementKind.WRITE, StatementKind.CODE) or info.has_write
         effects.may_pin |= info.may_pin
@@ -145,7 +147,10 @@ class CurrentTransaction:
             self.effects.may_change_settings |= self.router.note_effects(effects)
 
     def note_read_only_savepoint(self, name: str) -> None:
-        """The transaction may have become read-only in this savepoint of raftlog's, which the commit must release."""
+        """Record a savepoint of raftlog's in which the transaction may have become read-only.
+
+        The commit must release that savepoint.
+        """
         self.pending.add_savepoint(name)
         self.effects.may_be_read_only = True
 
@@ -161,7 +166,7 @@ class CurrentTransaction:
             self.router.settings_changed(self.session)
 
     def check_session_state(self) -> None:
-        """After the transaction, copy the settings that it made, and ask whether the database session is now pinned."""
+        """Copy the settings that the finished transaction has made, and find out whether its session is now pinned."""
         session = self.session
         effects = self.effects
         self.assume_session_state()

@@ -13,11 +13,11 @@ class InlineCommit(Commit):
     """Commits on the server first, and then records the entry through the same connection. Nothing is prepared."""
 
     def _check_can_commit_unprepared(self, final: FinalState) -> None:
-        """A serialization failure does no harm here, because there is no entry yet."""
+        """Check only the held cursors. A serialization failure does no harm here, because there is no entry yet."""
         self._check_held_cursors()
 
     def _send_or_raise(self, write_set: WriteSet) -> ApplyResult:
-        """One connection at a time commits and records its entry, so that the entries are in the order of commits."""
+        """Commit and record the entry under an advisory lock, so that the entries are in the order of the commits."""
         local = self._router.local
         local.run(f"SET LOCAL lock_timeout = 0; SELECT pg_advisory_lock({ADVISORY_KEY})")
         try:

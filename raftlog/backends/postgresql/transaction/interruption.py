@@ -29,7 +29,7 @@ TIMEOUT: Final = 2.0  # seconds to wait for the server, and for the log
 def roll_back(session: Session, gid: str) -> bool:
     """Roll back a transaction that has no entry, however far it has got.
 
-    Returns False if the transaction may still be prepared.
+    Return False if the transaction may still be prepared.
     """
     with suppress(psycopg.Error), _with_time_limit(session):
         if session.status is TransactionStatus.ACTIVE:

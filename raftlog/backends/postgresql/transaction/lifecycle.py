@@ -217,7 +217,10 @@ class Transaction(BaseTransaction):
         begun.session.use_schema_version(begun.schema_version)
 
     def open_or_confirm(self, *, writes: bool) -> None:
-        """Before each statement, begin a transaction or check that the open one would see every earlier commit."""
+        """Begin a transaction, or check that the open one would see every earlier commit.
+
+        Call this before each statement.
+        """
         if self.state is not State.OPEN:
             self.ensure_open(writes=writes)
             return
@@ -226,7 +229,10 @@ class Transaction(BaseTransaction):
         self.router.await_fresh()
 
     def open_for_single_write(self) -> bool:
-        """Like ensure_open(), but send nothing. Returns False if that is not possible (rule: single writes)."""
+        """Mark a transaction as open without sending its BEGIN, and return whether that was possible.
+
+        The write then sends the BEGIN in its own message (rule: single writes).
+        """
         with self._opening():
             with Wait(WaitEvent.PRIMARY), _noting_failure(writes=True):
                 begun = self.router.reuse_for_single_write()
@@ -236,7 +242,7 @@ class Transaction(BaseTransaction):
 
     @contextmanager
     def _opening(self) -> Iterator[None]:
-        """Show the node a transaction from before its BEGIN, and withdraw that unless the block opens it."""
+        """Make a stopping node wait for the transaction that the block begins, and undo that if none is opened."""
         self._delay_shutdown()
         try:
             yield
@@ -282,7 +288,7 @@ class Transaction(BaseTransaction):
         self.state = State.OPEN
 
     def lock_schema(self) -> None:
-        """Only note that a schema editor is open, because PostgreSQL's own locks order the migrations."""
+        """Note that a schema editor is open. No lock is taken, because PostgreSQL's own locks order the migrations."""
         self._has_schema_editor = True
 
     def unlock_schema(self) -> None:
@@ -430,7 +436,7 @@ class Transaction(BaseTransaction):
             self.router.is_failed_over = True
 
     def close(self) -> None:
-        """Call this once the connection is closed."""
+        """Release the sessions, the applier and the unblocker. Call this once the connection is closed."""
         self._allow_shutdown()
         self.router.close()
         if "applier" in vars(self):  # the cached property has been used

@@ -41,7 +41,10 @@ class LockWait(NamedTuple):
     blocker_age: float  # of its transaction, or 0 if this role may not see it
 
     def describe_blocker(self) -> str:
-        """The blocker's statement is left out, because its text includes the parameters (rule: secrets)."""
+        """Describe the transaction that holds the lock, for a message.
+
+        The blocker's statement is left out, because its text includes the parameters (rule: secrets).
+        """
         if not self.blocker_pid:
             return "a prepared transaction"
         return f"database process {self.blocker_pid}" + (self.blocker_name and f" ({self.blocker_name})")
@@ -63,7 +66,7 @@ class LockWaitLimit:
         self._holder_deadline = 0.0
 
     def execute(self, execute: Callable[..., Any], sql: Any, *arguments: Any) -> Any:
-        """Django's execute wrapper. Raises Blocked instead of the error of a cancelled statement."""
+        """Run a statement as Django's execute wrapper. Raises Blocked if this limit has cancelled the statement."""
         may_set_timeout = "lock_timeout" in str(sql).lower()
         self._has_own_timeout |= may_set_timeout
         self._has_cancelled, self._holder = False, None
@@ -119,7 +122,10 @@ class LockWaitLimit:
         return clock.monotonic() < self._holder_deadline
 
     def _time_for_new_holder(self, wait: LockWait) -> float:
-        """A cancelled statement loses its place in the lock's queue, so it waits longer in one that advances."""
+        """Return the seconds that a statement may wait for a holder of the lock that it has not waited for yet.
+
+        A cancelled statement loses its place in the lock's queue, so it waits longer in a queue that advances.
+        """
         if self._holder is not None:
             return MAX_WAIT_IN_QUEUE
         if wait.blocker_age >= LONG_TRANSACTION:

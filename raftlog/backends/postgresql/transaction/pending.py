@@ -55,7 +55,10 @@ class PendingActions:
             del self._actions[position + 1 :]
 
     def _find_savepoint(self, name: str) -> int | None:
-        """If several savepoints have the name, PostgreSQL uses the newest."""
+        """Return the position of the savepoint with this name, or None.
+
+        If several savepoints have the name, PostgreSQL uses the newest.
+        """
         for position in reversed(range(len(self._actions))):
             action = self._actions[position]
             if isinstance(action, Savepoint) and action.name == name:

@@ -98,10 +98,10 @@ class InlineReplication(Replication):
         connector.ensure_connection()
 
     def reach_primary(self, begin_and_roll_back: Callable[[], None]) -> None:
-        """The connection has only one session."""
+        """Do nothing, because the connection has only one session."""
 
     def propose_upkeep(self, transaction: BaseTransaction, statement: UpkeepStatement) -> None:
-        """There are no other hosts."""
+        """Do nothing, because there are no other hosts."""
 
     def concurrent_index(self, sql: str) -> None:
         return None

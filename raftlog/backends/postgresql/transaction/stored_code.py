@@ -100,7 +100,11 @@ def may_have_deferred_triggers(current: CurrentTransaction) -> bool:
 
 
 def fire_deferred_triggers(current: CurrentTransaction) -> None:
-    """Firing the triggers makes all constraints immediate, so a violation inside a trigger may be premature."""
+    """Fire the transaction's deferred triggers, which must not change the schema.
+
+    Firing them makes all constraints immediate, so the violation of a deferred constraint inside a trigger may be
+    premature. It raises NotReplicable.
+    """
     deferred_constraints = current.session.schema.initially_deferred()
     try:
         with forbid_schema_changes(current):

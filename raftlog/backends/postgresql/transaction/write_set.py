@@ -48,7 +48,10 @@ class FinalState(NamedTuple):
 
 
 def build_write_set(current: CurrentTransaction, gid: str, final: FinalState) -> WriteSet:
-    """Call this last, because describing altered tables changes the transaction's settings. Raises NotReplicable."""
+    """Return the write set of a transaction that is about to commit.
+
+    Call this last, because describing altered tables changes the transaction's settings. Raises NotReplicable.
+    """
     schema = current.session.schema
     changes, table_schemas = current.session.capture.parse(final.counts)
     builder = NetStepBuilder(table_schemas, schema.default_path)
