@@ -74,10 +74,13 @@ class DatabaseAdministration(Administration):
         adopt_database(str(self._path))
 
     def allow_writes(self) -> None:
-        """A new connection can write if the file's permissions allow writes."""
+        """Do nothing, because a new connection can write if the file's permissions allow writes."""
 
     def drop_own_objects(self, statements: Sequence[str]) -> None:
-        """raftlog's functions and triggers are not stored in the file."""
+        """Run `statements` in one transaction.
+
+        Nothing else has to be dropped, because raftlog's functions and triggers are not stored in the file.
+        """
         with closing(sqlite3.Connection(self._path)) as raw:
             raw.executescript("; ".join(["BEGIN IMMEDIATE", *statements, "COMMIT"]))
 

@@ -84,7 +84,7 @@ class ApplyPort(TransactionPort):
     @contextlib.contextmanager
     @override
     def short_transaction(self, mode: Mode) -> Iterator[Any]:
-        """See TransactionPort."""
+        """Run the block in a transaction for entries that change no schema (see TransactionPort)."""
         transaction = self._transaction
         transaction.read_ahead()
         transaction.file.check()
@@ -105,7 +105,7 @@ class ApplyPort(TransactionPort):
     @contextlib.contextmanager
     @override
     def foreign_keys_for(self, write_set: WriteSet) -> Iterator[None]:
-        """See TransactionPort."""
+        """Set PRAGMA foreign_keys as the entry needs it, and turn it on again after the block."""
         transaction = self._transaction
         with transaction.internal():
             wanted = transaction.applier.enforcement(write_set, enforced=1).foreign_keys
@@ -169,7 +169,10 @@ class ApplyPort(TransactionPort):
         return os.path.getsize(f"{follow_link(path)}-wal") > LARGE_WAL or os.path.getsize(path) > used_bytes
 
     def _truncate_files(self, busy_timeout: int) -> None:
-        """Truncate only if that takes no waiting. A passive checkpoint, which blocks nobody, does the copying first."""
+        """Truncate the WAL and the database file, unless that would have to wait for another connection.
+
+        A passive checkpoint, which blocks nobody, does the copying first.
+        """
         execute, write_lock = self._transaction.cursor.execute, self._transaction.write_lock
         [(_, frames, copied_frames)] = execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
         if frames != copied_frames or not write_lock.take_if_free():
@@ -183,7 +186,10 @@ class ApplyPort(TransactionPort):
 
     @override
     def was_changed_elsewhere(self) -> bool:
-        """Raises DatabaseReplaced if the database file has been replaced or removed."""
+        """Return whether another connection has committed since the last call.
+
+        Raises DatabaseReplaced if the database file has been replaced or removed.
+        """
         self._transaction.file.check()
         with self._transaction.internal():
             (version,) = self._transaction.cursor.execute("PRAGMA data_version").fetchone()

@@ -168,7 +168,10 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
             log.make_database(path)
 
     def _make_write_lock(self, unshared: str) -> opening.WriteLock:
-        """`unshared` names the lock if no other connection can see the database."""
+        """Return a new handle on the host's write lock for this database.
+
+        `unshared` names the lock if no other connection can see the database.
+        """
         name = str(self.settings_dict["NAME"])
         if self.is_in_memory_db():
             return opening.WriteLock(unshared if name == ":memory:" else name, in_memory=True)
@@ -177,7 +180,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
     @contextlib.contextmanager
     @override
     def host_write_lock(self) -> Iterator[None]:
-        """See BackendPort. The node has priority over waiting writers."""
+        """Hold the host's write lock during the block (see BackendPort). The node has priority over waiting writers."""
         with contextlib.closing(self._make_write_lock(":memory:")) as write_lock:
             write_lock.goes_first = True
             write_lock.take()
@@ -195,7 +198,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         return cursor
 
     def forked(self) -> None:
-        """In a forked child, close the inherited connection unless it has an open transaction."""
+        """Close the connection that a forked child has inherited, unless it has an open transaction."""
         if self.connection is None or self.in_atomic_block or self.is_in_memory_db():
             return
         if self.local_transaction.state is State.IDLE:
@@ -231,7 +234,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
 
     @override
     def begin_filling(self) -> None:
-        """If the database file does not exist yet, keep applications away from the file until end_filling()."""
+        """Keep applications away from the database file until end_filling(), if the file does not exist yet."""
         path = self._path
         if Path(path).name == ":memory:" or Path(path).exists():
             return
@@ -268,7 +271,10 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
 
     @override
     def check_constraints(self, table_names: Any = None) -> None:
-        """A schema editor checks only the foreign keys that it may have broken, instead of reading every table."""
+        """Check the foreign keys.
+
+        Inside a schema editor, check only those that it may have broken, instead of reading every table.
+        """
         self.validate_no_broken_transaction()  # as the stock backend's query does, even if no table has to be checked
         if table_names is None and self.connection is not None:
             table_names = self._tables_that_may_violate_keys()
@@ -323,7 +329,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
             interceptor.replays_next = False
 
     def _savepoint_rollback(self, sid: str) -> None:
-        """Leave an error of raftlog to the next statement or the commit.
+        """Roll back to a savepoint, but leave an error of raftlog's for the next statement or the commit to raise.
 
         atomic() swallows errors here and in the RELEASE that follows, and then rolls back the outer block silently.
         """

@@ -26,7 +26,7 @@ class CheckFailure(NamedTuple):
 
 
 def find_in_options(connection: BaseDatabaseWrapper) -> Iterator[CheckFailure]:
-    """E016, E017: OPTIONS, and the version of SQLite."""
+    """Yield the errors in the database's OPTIONS (E016) and in the version of SQLite (E017)."""
     alias, options = connection.alias, connection.settings_dict["OPTIONS"]
     for name, value in PRAGMA_SETTING.findall(str(options.get("init_command", "")).lower()):
         changes_default = name in CONNECTION_DEFAULTS and value not in CONNECTION_DEFAULTS[name]
@@ -41,7 +41,7 @@ def find_in_options(connection: BaseDatabaseWrapper) -> Iterator[CheckFailure]:
 
 
 def find_in_schema(connection: BaseDatabaseWrapper) -> Iterator[CheckFailure]:
-    """E019: tables and triggers that cannot be replicated."""
+    """Yield an error for each table whose triggers cannot be replicated (E019)."""
     alias = connection.alias
     # A replicated connection would load the whole engine, for every management command.
     with administration_of(connection).querying() as query:

@@ -55,7 +55,7 @@ def _end_transactions() -> None:
 
 
 def _wait_for_all(wanted: Iterable[Transaction], condition: Callable[[Transaction], bool]) -> bool:
-    """Wait until each transaction has met the condition. Returns False on timeout."""
+    """Wait until each transaction has met the condition. Return False on timeout."""
     deadline = clock.monotonic() + LONGEST_WAIT
     for transaction in wanted:
         while not condition(transaction):
@@ -66,7 +66,7 @@ def _wait_for_all(wanted: Iterable[Transaction], condition: Callable[[Transactio
 
 
 def _try_lock(transaction: Transaction) -> bool:
-    """Lock a connection until _after_fork(). Returns False if it is in use or has a writing transaction."""
+    """Lock a connection until _after_fork(). Return False if it is in use or has a writing transaction."""
     if not transaction.lock.acquire(blocking=False):
         return False
     if transaction.write_lock.held:
@@ -99,7 +99,7 @@ def _is_writing() -> bool:
 
 
 def _own_transactions() -> set[Transaction]:
-    """The transactions of the forking thread."""
+    """Return the transactions of the forking thread."""
     return {wrapper.connection.transaction for wrapper in _own_wrappers()}
 
 

@@ -107,7 +107,10 @@ class DatabaseKeyCounters(KeyCounters):
                     self.renamed.update(_RENAME.findall(step.sql))
 
     def raising(self, counters: Counters, base: int) -> WriteSet:
-        """Statements compare each counter when they are applied, whereas a SequenceSet could lower it."""
+        """Return the write set that records these counters, and raises those in sqlite_sequence to them.
+
+        It uses statements, which compare each counter when they are applied. A SequenceSet could lower a counter.
+        """
         steps: list[Step] = [Statement(sql, []) for sql in _CREATE_COUNTERS]
         steps.append(Statement(f"DROP VIEW IF EXISTS main.{USED_KEYS_VIEW}", []))
         steps.append(Statement(f"CREATE VIEW main.{USED_KEYS_VIEW} AS {view_query(counters)}", []))
@@ -137,7 +140,7 @@ class DatabaseKeyCounters(KeyCounters):
         self._key_columns.update((each.digest, each.key) for each in column_names)
 
     def _highest_key(self, digest: bytes, rows: list[list[Any]]) -> int:
-        """Return 0 unless the table's key is a single integer."""
+        """Return the highest key among the rows, or 0 unless the table's key is a single integer."""
         columns = self._key_columns.get(digest, ())
         if len(columns) != 1:
             return 0

@@ -123,9 +123,10 @@ def resume_install(alias: str, base_index: int) -> None:
 
 
 def _refuse_damaged(alias: str, received: Path) -> None:
-    """The snapshot's digest no longer applies, because prepare() may have changed the file.
+    """Raise SnapshotError if SQLite's integrity check finds damage in a received database.
 
-    This compares the indexes with the rows, and the node's first scan then compares the rows with their checksums.
+    The snapshot's digest no longer applies, because prepare() may have changed the file. This check compares the
+    indexes with the rows, and the node's first scan then compares the rows with their checksums.
     """
     with _as_snapshot_errors(f"{received} cannot be read"):
         prepare(alias, received)  # or a computed index from another release could look damaged
@@ -148,7 +149,10 @@ def _install_received(alias: str, on_progress: Progress) -> Position:
 def replace(
     alias: str, path: Path, header: SnapshotHeader, on_progress: Progress, move_aside: Callable[[], None]
 ) -> Position:
-    """Like install(), but into a new file, because the old one may be damaged. `move_aside` moves the old one away."""
+    """Install a snapshot as a new file, because the old one may be damaged, and return its position.
+
+    `move_aside` moves the old file away.
+    """
     name = _database_name(alias)
     with (
         _as_snapshot_errors(f"the snapshot {path} could not be restored to {name}"),
@@ -238,7 +242,10 @@ def estimated_size(alias: str) -> int:
 
 
 def space_to_install(alias: str, size: int) -> list[Need]:
-    """A new database is the staged file itself. Any other grows, and all pages pass through its WAL first."""
+    """Return the disk space that installing a snapshot of `size` bytes needs.
+
+    A new database is the staged file itself. An existing one grows, and all pages pass through its WAL first.
+    """
     name = _database_name(alias)
     if _is_in_memory(name):
         return []
@@ -263,7 +270,7 @@ def _copy(
 
 
 def _checkpoint(target: sqlite3.Connection, name: str, readers_timeout_ms: int) -> bool:
-    """Empty the WAL, which is as large as the database after a copy. Returns False if a reader still needs it."""
+    """Empty the WAL, which is as large as the database after a copy. Return False if a reader still needs it."""
     with flushing_in_background(partial(_flush, name)):  # any statement may start an automatic checkpoint
         target.execute("PRAGMA journal_mode = WAL").fetchall()
         target.execute(f"PRAGMA busy_timeout = {readers_timeout_ms}")
@@ -283,7 +290,7 @@ def _damage(connection: sqlite3.Connection, check: str) -> str:
 
 
 def _beside(name: str, snapshot: Path, suffix: str) -> Path:
-    """A path on the disk of the database `name`. The snapshot's own directory may be read-only."""
+    """Return a path beside the database `name`, because the snapshot's own directory may be read-only."""
     neighbour = snapshot if _is_in_memory(name) else name
     return Path(f"{neighbour}-{suffix}")
 
@@ -397,12 +404,15 @@ def _database_name(alias: str) -> str:
 
 
 def _is_in_memory(name: str) -> bool:
-    """`name` is a result of _database_name(), which allows no other URIs."""
+    """Return whether a result of _database_name() is an in-memory database. That function allows no other URIs."""
     return name.startswith("file:")
 
 
 def _connect_bare(name: str | Path, mode: str) -> contextlib.closing[sqlite3.Connection]:
-    """A bare connection, for copying pages and reading raftlog's own tables. Anything else needs connect()."""
+    """Open a connection without the project's functions and collations, which connect() would add.
+
+    Use it only to copy pages and to read raftlog's own tables.
+    """
     return contextlib.closing(sqlite3.Connection(file_uri(name, mode), uri=True, isolation_level=None))
 
 

@@ -54,7 +54,7 @@ def copy_snapshot(path: Path, staged: Path, size: int, on_progress: Progress) ->
 def move_snapshot(path: Path, staged: Path, database: str) -> bool:
     """Durably rename the snapshot, and give it the owner and permissions of `database`.
 
-    Returns False if that is impossible, for example between two file systems.
+    Return False if that is impossible, for example between two file systems.
     """
     remove_database(staged)
     try:
@@ -105,7 +105,10 @@ def prepare(alias: str, staged: Path) -> None:
 
 
 def _rebuild_computed_indexes(connection: sqlite3.Connection) -> None:
-    """SQLite finds a row's index entry by recomputing it, so an entry from another release can look like corruption."""
+    """Rebuild the indexes whose entries depend on the host that computed them.
+
+    SQLite finds a row's index entry by recomputing it, so an entry from another release can look like corruption.
+    """
     for table in Schema(connection).table_names():
         for index in computed_indexes(connection, table):
             try:

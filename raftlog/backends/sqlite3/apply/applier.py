@@ -89,7 +89,10 @@ class TransactionApplier(BaseApplier):
 
     @contextmanager
     def transaction_for(self, write_set: WriteSet) -> Iterator[None]:
-        """Set PRAGMA foreign_keys for the entry first, because it cannot be changed inside a transaction."""
+        """Run the block in a transaction, with the PRAGMA foreign_keys that the entry needs.
+
+        The PRAGMA is set first, because it cannot be changed inside a transaction.
+        """
         (enforced,) = self.cursor.execute("PRAGMA foreign_keys").fetchone()
         wanted = self.enforcement(write_set, enforced).foreign_keys
         if enforced != wanted:  # each change expires every prepared statement of the connection

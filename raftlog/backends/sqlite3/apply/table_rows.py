@@ -56,7 +56,10 @@ class TableRows:
     def replace(
         self, table_schema: SQLiteTable, removed: Sequence[Sequence[Any]], images: Sequence[Sequence[Any]]
     ) -> None:
-        """Update rows whose key remains, because deleting them could trigger foreign key actions."""
+        """Replace the `removed` rows with `images`.
+
+        A row whose key remains is updated, because deleting it could trigger foreign key actions.
+        """
         key_of = table_schema.key_of
         old_keys = set(map(key_of, removed))
         new_keys = set(map(key_of, images))

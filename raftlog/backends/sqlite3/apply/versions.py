@@ -94,7 +94,10 @@ class Versions(BaseVersions):
         self.set_all_rows(name, index)
 
     def _move_to_checkpoint(self, recent: Recent, index: int) -> None:
-        """Also start a new generation of row versions for each table whose current one is full."""
+        """Queue the recent versions of tables and rows to be written to the checkpoint.
+
+        Also start a new generation of row versions for each table whose current one is full.
+        """
         for name in recent.tables.keys() | recent.rows.keys():
             row_versions = recent.rows.get(name, {})
             table_versions = self.table(name)

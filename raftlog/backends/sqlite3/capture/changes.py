@@ -65,7 +65,7 @@ class Changes:
                     yield from _as_row_changes(cast("Iterable[Row]", run))
 
     def append_row(self, row: Row) -> None:
-        """Raises OperationalError if the temporary file cannot be written."""
+        """Add a changed row at the end. Raises OperationalError if the temporary file cannot be written."""
         if self._size > step_builder.PART_BYTES:
             self._end_batch()
         self._recent.append(row)
@@ -73,7 +73,7 @@ class Changes:
         self._size += sum(map(length_hint, values), VALUE_BYTES * len(values))  # as in size_of()
 
     def append(self, step: Step) -> None:
-        """Like append_row(), for any other change."""
+        """Add a change other than a row at the end. Raises like append_row()."""
         if self._size > step_builder.PART_BYTES:
             self._end_batch()
         encoded = _encode(step)
@@ -87,7 +87,7 @@ class Changes:
                 yield position, change
 
     def insert_row(self, position: int, row: Row) -> None:
-        """Like append_row(), but put the row before the change at this position."""
+        """Insert a changed row before the change at this position. Raises like append_row()."""
         later = list(self._changes_from(position))
         self.truncate(position)
         for change in (row, *later):

@@ -145,7 +145,10 @@ def _clock_calls(words: Words) -> Iterator[range]:
 
 
 def _program_of(cursor: sqlite3.Cursor, sql: str, parameters: Any) -> Program | None:
-    """Return None if the statement runs a trigger, or uses a function or table that may differ between hosts."""
+    """Return what EXPLAIN shows about a statement.
+
+    Return None if the statement runs a trigger, or uses a function or table that may differ between hosts.
+    """
     # In SQLite 3.40, a cached EXPLAIN misses another connection's schema change, so each has a text of its own.
     opcodes = cursor.execute(f"EXPLAIN /* {os.urandom(8).hex()} */ {sql}", parameters).fetchall()
     trees = {

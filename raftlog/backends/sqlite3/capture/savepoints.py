@@ -26,7 +26,7 @@ class Savepoints:
             raise sqlite3.OperationalError(f"no such savepoint: {name}")
 
     def record(self, kind: StatementKind, name: str, change_count: int) -> int:
-        """Record a SAVEPOINT, RELEASE or ROLLBACK TO. Returns the number of changes before that savepoint."""
+        """Record a SAVEPOINT, RELEASE or ROLLBACK TO. Return the number of changes before that savepoint."""
         if kind is StatementKind.SAVEPOINT:
             self.open.append(Savepoint(name.lower(), change_count))
             return change_count

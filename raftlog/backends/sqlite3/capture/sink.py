@@ -61,7 +61,7 @@ class RowSink:
         self.references_to_check: set[Reference] = set()
 
     def on_row(self, operation: int, table: int, *values: Value) -> None:
-        """Called after each row has changed. For an update, `values` are the old image followed by the new one."""
+        """Record a row that has just changed. For an update, `values` are the old image followed by the new one."""
         if not self.enabled:
             self._reject_unless_muted(table)
             return
@@ -92,7 +92,7 @@ class RowSink:
         self._parts += values
 
     def on_preserve(self, table: int, position: int, number: Value, value: Value) -> None:
-        """Called before a row changes, with a value that SQLite may convert to `number` (converted.py)."""
+        """Remember a value that SQLite may convert to `number`, before its row changes (converted.py)."""
         if self.enabled:
             self._preserved.setdefault(table, {}).setdefault(position, {})[number] = value
 
@@ -102,12 +102,12 @@ class RowSink:
         return tuple(preserved.get(position, {}).pop(value, value) for position, value in enumerate(values))
 
     def on_sets(self, table: int, position: int) -> None:
-        """Called before an update sets a column that a trigger for a virtual table watches."""
+        """Record that an update is about to set a column which a trigger for a virtual table watches."""
         if self.enabled:
             self._assigned.setdefault(table, set()).add(position)
 
     def on_updating(self, table: int, *key: Value) -> None:
-        """Called before an update that may cause other changes of its row (cascades.py)."""
+        """Record where an update begins, because it may cause other changes of its row (cascades.py)."""
         if self.enabled:
             self._updating.setdefault((table, key), []).append(len(self.changes))
 

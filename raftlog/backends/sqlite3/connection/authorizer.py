@@ -104,9 +104,9 @@ class Authorizer:
     def __call__(
         self, action: int, first: str | None, second: str | None, database: str | None, trigger_or_view: str | None
     ) -> int:
-        """`first` and `second` depend on the action.
+        """Decide whether a statement may perform an action, and return the answer for SQLite.
 
-        `trigger_or_view` is None unless a trigger or view causes the action.
+        `first` and `second` depend on the action. `trigger_or_view` is None unless a trigger or view causes the action.
         """
         if self._callbacks.authorizer is not None and not (trigger_or_view or "").startswith(OWN_TRIGGER_PREFIX):
             answer: int = self._callbacks.on_action(action, first, second, database, trigger_or_view)

@@ -31,7 +31,7 @@ class Callbacks:
 
     @contextmanager
     def running(self) -> Iterator[None]:
-        """Wrap the call that passes a statement of the application to SQLite."""
+        """Mark the block as the one that passes the application's statement to SQLite, so that its callbacks see it."""
         before = self._statement_depth
         self._statement_depth = self.depth
         self._traced = ""
@@ -48,7 +48,10 @@ class Callbacks:
         return self.authorizer(*action)
 
     def on_trace(self, sql: str) -> None:
-        """Skip repeats, because SQLite reports a statement again for each trigger, including the capture triggers."""
+        """Pass a statement of the application to its trace callback, once.
+
+        SQLite reports a statement again for each trigger, including the capture triggers.
+        """
         if self.trace is not None and self._statement_depth == self.depth and sql != self._traced:
             self._traced = sql
             self.trace(sql)
@@ -61,7 +64,7 @@ class Callbacks:
     # For the statements that raftlog carries out itself
 
     def announce(self, sql: str, action: int, first: str | None, second: str | None = None) -> bool:
-        """Call the callbacks as SQLite would. Returns False if the statement is ignored. Raises if it is denied."""
+        """Call the callbacks as SQLite would. Return False if the statement is ignored. Raises if it is denied."""
         answer = sqlite3.SQLITE_OK if self.authorizer is None else self.authorizer(action, first, second, None, None)
         if answer not in (sqlite3.SQLITE_OK, sqlite3.SQLITE_IGNORE):
             raise sqlite3.DatabaseError("not authorized")

@@ -138,7 +138,7 @@ class GuardedCursor(sqlite3.Cursor):
                 self._rows = iter(self._with_text_factory(super().fetchall))
 
     def read_ahead_within(self, max_rows: int) -> bool:
-        """Like read_ahead(). If the result has more than `max_rows` rows, discard the result and return False."""
+        """Fetch the rest of the result, and return whether it has at most `max_rows` rows. If not, discard it."""
         if self._rows is not None:
             return True
         rows = self._with_text_factory(super().fetchmany, max_rows + 1)
@@ -274,7 +274,7 @@ class Connection(sqlite3.Connection):
         super().__init__(*arguments, **keywords)
 
     def attach(self, transaction: BaseTransaction, interceptor: Interceptor) -> None:
-        """From now on, send statements through `interceptor`, and refuse the writes of any other cursor."""
+        """Send all further statements through `interceptor`, and refuse the writes of any other cursor."""
         self.transaction = transaction
         self.interceptor = interceptor
         super().set_authorizer(self.authorizer)
@@ -309,7 +309,7 @@ class Connection(sqlite3.Connection):
             self.interceptor.rollback()
 
     def _may_end(self, word: str) -> bool:
-        """Return False if the application's authorizer ignores this COMMIT or ROLLBACK."""
+        """Return whether a COMMIT or ROLLBACK should run. The application's authorizer may ignore it."""
         return self.transaction.state is State.IDLE or self.callbacks.announce(word, sqlite3.SQLITE_TRANSACTION, word)
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> Literal[False]:
@@ -340,7 +340,7 @@ class Connection(sqlite3.Connection):
 
     @property
     def changes_in_sqlite(self) -> int:
-        """SQLite's own count, which includes the rows that raftlog itself has written on this connection."""
+        """SQLite's own count of changed rows, which includes those that raftlog has written on this connection."""
         return super().total_changes
 
     @property  # type: ignore[override]
@@ -453,7 +453,10 @@ class Connection(sqlite3.Connection):
             return blob
 
     def refuse_open_blob(self) -> None:
-        """Called before a write. An open blob pins a snapshot, so the connection would not see its own commit."""
+        """Raise NotReplicable if the connection has an open blob. Call this before a write.
+
+        An open blob pins a snapshot, so the connection would not see its own commit.
+        """
         for blob in self._blobs or ():
             try:
                 blob.tell()
@@ -483,7 +486,10 @@ class Connection(sqlite3.Connection):
                 self.interceptor.close()
 
     def close_files(self) -> None:
-        """Close all cursors first, because SQLite keeps a connection's files open until its last statement ends."""
+        """Close the connection and its files.
+
+        All cursors are closed first, because SQLite keeps the files open until the last statement ends.
+        """
         for cursor in _alive(self._internal_cursors | self._application_cursors):
             sqlite3.Cursor.close(cursor)  # without the lock, whose holder does not exist in a forked child
         self._internal_cursors = set()

@@ -61,7 +61,10 @@ class SideConnection(sqlite3.Connection):
 
 
 def file_uri(name: str | Path, mode: str) -> str:
-    """`mode` is "ro", "rw" or "rwc". A name that is already a URI, such as an in-memory database's, is unchanged."""
+    """Return the URI that opens a database file in this mode.
+
+    `mode` is "ro", "rw" or "rwc". A name that is already a URI, such as an in-memory database's, is unchanged.
+    """
     return str(name) if str(name).startswith("file:") else f"{Path(name).absolute().as_uri()}?mode={mode}"
 
 

@@ -15,7 +15,10 @@ _TABLES_PER_QUERY: Final = 100  # SQLite limits the columns of a result
 
 
 def run_flush(connection: Any, statements: Sequence[str]) -> None:
-    """Call this in a transaction. The first statement always runs, so that the query runs under the write lock."""
+    """Run the statements of a flush, and skip each DELETE from an empty table.
+
+    Call this in a transaction. The first statement always runs, so that the query runs under the write lock.
+    """
     tables = {sql: match[1] for sql in statements if (match := _DELETE_ALL.fullmatch(sql))}
     empty: set[str] | None = None  # None while unknown
     with connection.cursor() as cursor:

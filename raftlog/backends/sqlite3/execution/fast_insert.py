@@ -67,7 +67,10 @@ def stored_value(value: Any, affinity: str) -> Value:
 
 
 def _as_number(text: str, affinity: str) -> Value:
-    """In a numeric column, SQLite stores text such as a date unchanged, but converts a decimal to a number."""
+    """Return the value that a numeric column stores for this text. Raises Unpredictable.
+
+    SQLite stores text such as a date unchanged, but converts a decimal to a number.
+    """
     try:
         number = float(text)
     except ValueError:
@@ -141,7 +144,7 @@ class FastInsert:
             return bool(is_usual and transaction.file.is_same() and database.tables_exist())
 
     def _propose(self, base: int, table: SQLiteTable, images: list[list[Any]]) -> list[int] | None:
-        """Propose the rows as an entry of their own. Returns their keys, or None unless the entry was applied."""
+        """Propose the rows as an entry of their own. Return their keys, or None unless the entry was applied."""
         transaction = self._transaction
         tables = [(table.name, table.digest)]
         write_set = WriteSet(FORMAT, base, FAST_PATH, tables, [Inserts(0, images)], read_tables=[], read_rows=[])

@@ -283,7 +283,7 @@ class Writer:
     # Statements that are replicated as SQL
 
     def _replay_large(self, cursor: GuardedCursor, parameters: Parameters, info: WriteInfo) -> bool:
-        """Run a statement that was stopped after many rows, and record it as SQL. Returns False if that is unsafe."""
+        """Run a statement that was stopped after many rows, and record it as SQL. Return False if that is unsafe."""
         transaction = self._transaction
         transaction.write_under_lock()
         capture = transaction.capture

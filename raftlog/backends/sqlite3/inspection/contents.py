@@ -31,7 +31,7 @@ class Difference(NamedTuple):
     right: Any
 
     def describe(self, left: str, right: str) -> str:
-        """The difference as text. `left` and `right` name the two databases, as in "on a"."""
+        """Return the difference as text. `left` and `right` name the two databases, as in "on a"."""
         key = ", ".join(map(repr, self.key))
         if not self.column:
             here, there = (left, right) if self.right is None else (right, left)
@@ -40,7 +40,7 @@ class Difference(NamedTuple):
 
 
 def read_contents(path: Path | str) -> dict[str, TableContents]:
-    """All tables except those of SQLite and raftlog. Raises sqlite3.Error."""
+    """Return the rows of all tables except those of SQLite and raftlog. Raises sqlite3.Error."""
     with closing(sqlite3.Connection(f"{Path(path).absolute().as_uri()}?mode=ro", uri=True)) as connection:
         connection.execute("BEGIN")
         schema = Schema(connection)
@@ -62,7 +62,7 @@ def _read(connection: sqlite3.Connection, name: str) -> TableContents:
 
 
 def differences(left: dict[str, TableContents], right: dict[str, TableContents]) -> list[Difference]:
-    """All differences, in order of table and key.
+    """Return all differences between two databases, in order of table and key.
 
     If each side has a row that the other lacks, the two are shown as one row whose key differs.
     """

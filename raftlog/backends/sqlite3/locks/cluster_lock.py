@@ -57,7 +57,7 @@ class TransactionWriteLock:
 
     @property
     def is_needed(self) -> bool:
-        """False for the connection that applies the log, and for a test database. Neither takes the lock."""
+        """Whether this connection uses the lock. The one that applies the log does not, nor does a test database."""
         return not self.is_exempt
 
     @property

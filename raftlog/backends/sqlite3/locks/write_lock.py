@@ -194,7 +194,10 @@ class WriteLock:
         self.close()
 
     def forked(self) -> None:
-        """In a forked child, only close the descriptors, because they share their locks with the parent's."""
+        """Close the descriptors in a forked child.
+
+        They must not be unlocked, because they share their locks with the parent's.
+        """
         self.held = False
         self._holds_queue = False
         self.close()
@@ -250,7 +253,7 @@ class _FileLock:
 
 
 def _poll(attempt: Callable[[], bool], deadline: float) -> bool:
-    """Repeat `attempt` until it succeeds. Returns False at the deadline."""
+    """Repeat `attempt` until it succeeds. Return False at the deadline."""
     pause = FIRST_POLL
     while not attempt():
         if clock.monotonic() >= deadline:

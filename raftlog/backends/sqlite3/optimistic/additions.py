@@ -71,7 +71,7 @@ class AdditionColumns(NamedTuple):
 
 
 def parse_addition(sql: str, parameters: Any) -> ParsedAddition | None:
-    """Return None unless the statement has the form of an addition."""
+    """Parse an UPDATE that has the form of an addition. Return None for any other statement."""
     if not sql.startswith("UPDATE") or len(sql) > MAX_LENGTH or not isinstance(parameters, (list, tuple)):
         return None
     return _parse(sql) if len(parameters) == sql.count("?") else None
@@ -102,7 +102,7 @@ def _parse(sql: str) -> ParsedAddition | None:
 
 
 def _parse_assignments(set_clause: str) -> list[re.Match[str]] | None:
-    """Return None unless the clause consists of nothing but known assignments, each to another column."""
+    """Return the assignments of a SET clause, or None unless all have a known form and each sets another column."""
     assignments = list(re.finditer(_ASSIGNMENT, set_clause))
     is_complete = "".join(assignment.group() for assignment in assignments) == set_clause
     columns = {assignment["column"] for assignment in assignments}
@@ -110,7 +110,7 @@ def _parse_assignments(set_clause: str) -> list[re.Match[str]] | None:
 
 
 def _parse_tests(where: str) -> list[re.Match[str]] | None:
-    """Return None unless the condition consists of known tests that are joined with AND."""
+    """Return the tests of a WHERE clause, or None unless all have a known form and are joined with AND."""
     if not where:
         return []
     if where.startswith("(") and where.endswith(")"):
@@ -144,7 +144,10 @@ def _is_safe(before: Token, token: Token) -> bool:
 
 
 def _columns_of(schema: Schema, table: SQLiteTable) -> AdditionColumns:
-    """No column is changeable if the database computes anything from the table's rows."""
+    """Return which columns of a table an addition may change or search by.
+
+    No column is changeable if the database computes anything from the table's rows.
+    """
     name, definition, declared = table.name, schema.definition(table.name), schema.declared_types(table.name)
     indexes = schema.indexes(name)
     if (

@@ -69,7 +69,10 @@ class HoldLimit:
         return HOLD_LIMIT if self._is_exempt() else min(self._idle_limit, HOLD_LIMIT)
 
     def check(self) -> float | None:
-        """Called by the watchdog thread. Returns the seconds until the next call, or None if none is needed."""
+        """Release the host's write lock, or interrupt the running statement, if the transaction has exceeded a limit.
+
+        The watchdog thread calls this. Return the seconds until the next call, or None if none is needed.
+        """
         if not self._is_active:
             return None
         if self._is_exempt():

@@ -44,7 +44,7 @@ class HoldWatch:
         self._limit: HoldLimit | None = None
 
     def start(self, write_lock: WriteLock) -> None:
-        """Called when the transaction has taken the host's write lock."""
+        """Start watching a transaction that has taken the host's write lock."""
         connection = self._connection
         self._limit = HoldLimit(connection.lock, connection.interrupt, self._is_exempt, self._release_host)
         # The limit refers to the connection. A strong reference from the watchdog would keep the connection alive, with
@@ -58,7 +58,7 @@ class HoldWatch:
         watchdog.watch(write_lock, self._limit.first_check(), check)
 
     def stop(self) -> None:
-        """Called before the transaction is rolled back."""
+        """Stop watching the transaction. Call this before it is rolled back."""
         if self._limit is None:
             return
         self._limit.end()

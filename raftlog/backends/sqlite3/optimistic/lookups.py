@@ -64,7 +64,7 @@ class _Option(NamedTuple):
 def find_keys(
     schema: Schema, cursor: sqlite3.Cursor, sql: str, parameters: Any, follows_joins: bool
 ) -> StatementReads | None:
-    """Return None if the statement cannot be analysed.
+    """Return the tables and keys that a statement has read, or None if it cannot be analysed.
 
     Pass `follows_joins` only if the transaction has neither made nor undone changes since the statement began.
     """
@@ -113,7 +113,10 @@ class _Execution:
         return found
 
     def reads_of_insert(self, query: Query) -> StatementReads | None:
-        """An INSERT that skips duplicates reads the rows that have one of its unique values."""
+        """Return what an INSERT that skips duplicates has read, or None if that cannot be determined.
+
+        Such an INSERT reads the rows that have one of its unique values.
+        """
         table_schema, width, given = self._tables[0], len(query.inserts), self._parameters
         if not table_schema.unique_lookups:
             return None
@@ -136,7 +139,10 @@ class _Execution:
 
     @staticmethod
     def _rank(covers: list[Cover]) -> int:
-        """Sources with unique lookups are covered first, because a join from them selects the fewest rows."""
+        """Return the rank of a source with these covers. The source with the lowest rank is covered next.
+
+        Sources with unique lookups are covered first, because a join from them selects the fewest rows.
+        """
         if not covers:
             return 2
         return 0 if any(map(_is_unique, covers)) else 1
@@ -189,7 +195,10 @@ class _Execution:
         return self._values[to]
 
     def _narrowest(self, source: int, covers: list[Cover]) -> Cover | None:
-        """Any cover is safe. The one with the fewest rows is the least likely to be written by others."""
+        """Return the cover with the fewest rows, or None if there is no cover.
+
+        Any cover is safe, but other transactions are the least likely to write to that one.
+        """
         if len(covers) < 2:
             return covers[0] if covers else None
         if unique := next(filter(_is_unique, covers), None):

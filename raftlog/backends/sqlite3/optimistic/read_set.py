@@ -101,7 +101,10 @@ class ReadSet:
             self._analyse(follows_joins=True)
 
     def before_change(self, read_ahead: Callable[[], None]) -> None:
-        """Call this before a statement changes rows. Analysing a join queries its tables, which must be unchanged."""
+        """Analyse the joins that have run so far. Call this before a statement changes rows.
+
+        Analysing a join queries its tables, which must still be unchanged.
+        """
         if self._has_joins:
             read_ahead()  # an unfinished query could join the new rows too
             self._analyse(follows_joins=True)

@@ -19,7 +19,7 @@ TIMEOUT: Final = 2.0  # seconds
 
 
 class ListModules(NodeRequest[list[str]], frozen=True, tag="modules"):
-    """The answer names the modules that the node's SQLite has."""
+    """Ask a node for the names of the modules that its SQLite has."""
 
 
 def require_modules(settings: Settings, modules: Iterable[str]) -> None:

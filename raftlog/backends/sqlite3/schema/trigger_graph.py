@@ -22,7 +22,10 @@ class ProjectTrigger(NamedTuple):
     writes: tuple[RowWrite, ...]
 
     def writes_after(self, cause: RowWrite) -> list[RowWrite]:
-        """The conflict clause of the statement that fires a trigger overrides those of its inserts and updates."""
+        """Return the writes that the trigger makes when `cause` fires it.
+
+        The conflict clause of the statement that fires a trigger overrides those of its inserts and updates.
+        """
         return [
             write if write.event == "DELETE" else write._replace(clause=cause.clause or write.clause)
             for write in self.writes
@@ -113,11 +116,17 @@ class TriggerGraph:
                     yield RowWrite("UPDATE", child, columns=frozenset({action.column.lower()}))
 
     def _tables_of(self, write: RowWrite) -> list[SQLiteTable]:
-        """A view or a virtual table has no rows that are captured."""
+        """Return the tables that a write changes.
+
+        A view or a virtual table is left out, because it has no rows that are captured.
+        """
         return list(filter(None, map(self._schema.find, self._table_names.get(write.table, ()))))
 
 
 def _sets_unique_column(table: SQLiteTable, write: RowWrite) -> bool:
-    """An unknown name counts as unique, because it may be an alias of the rowid."""
+    """Return whether a write sets a column of the key or of a unique index.
+
+    An unknown name counts as unique, because it may be an alias of the rowid.
+    """
     others = {column.lower() for position, column in enumerate(table.columns) if position not in table.unique}
     return not write.columns <= others

@@ -70,7 +70,10 @@ class VirtualTables:
         return next((table for table in self.modules if table.lower() == name), "")
 
     def watched(self, table: str, columns: Sequence[str]) -> frozenset[int] | None:
-        """See TableSchema.watched."""
+        """Return the positions of the UPDATE OF columns in the table's triggers that fill a virtual table.
+
+        Return None if the table has no such triggers.
+        """
         copies = [copy for copy in self.copies if copy.table == table]
         if not copies:
             return None
@@ -92,7 +95,7 @@ NO_VIRTUAL_TABLES: Final = VirtualTables()
 
 
 def read_virtual_tables(rows: Callable[[str], list[tuple[Any, ...]]]) -> VirtualTables:
-    """`rows` runs a query on the database."""
+    """Read the virtual tables of a database, and the triggers that fill them. `rows` runs a query on the database."""
     tables = dict(rows("SELECT name, sql FROM main.sqlite_master WHERE type = 'table'"))
     virtual = {name: sql for name, sql in tables.items() if (sql or "").startswith("CREATE VIRTUAL TABLE")}
     if not virtual:
@@ -145,7 +148,7 @@ def _texts(tokens: Iterable[Token]) -> set[str]:
 
 
 def _with_views(tokens: Sequence[Token], views: Mapping[str, list[Token]]) -> list[Token]:
-    """The tokens, and those of each view that they name, directly or through other views."""
+    """Return the tokens, followed by those of each view that they name, directly or through other views."""
     found, others = list(tokens), dict(views)
     while named := _texts(found) & others.keys():
         found += others.pop(min(named))
@@ -271,7 +274,10 @@ class TriggerCopies:
         self._count = 0  # how many TEMP triggers create() has created since the last drop()
 
     def create(self, virtual_tables: VirtualTables, needed: Callable[[TriggerCopy], bool] = lambda copy: True) -> None:
-        """Merge copies with the same head, because the firing order of TEMP triggers depends on how many there are."""
+        """Create the `needed` copies as TEMP triggers.
+
+        Copies with the same head are merged, because the firing order of TEMP triggers depends on how many there are.
+        """
         bodies: dict[str, str] = {}
         for copy in filter(needed, virtual_tables.copies):
             bodies[copy.head] = bodies.get(copy.head, "") + copy.body

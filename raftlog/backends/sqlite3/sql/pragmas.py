@@ -46,7 +46,7 @@ OF_CONNECTION: Final = frozenset(
 
 
 def refusal(name: str, value: str | None) -> str:
-    """Why `PRAGMA name = value` is refused, or "" if it is accepted. A value of None only reads the setting."""
+    """Return why `PRAGMA name = value` is refused, or "" if it is accepted. A value of None only reads the setting."""
     accepted = _FIXED.get(name.lower())
     if value is None or accepted is None or value.lower() in accepted:
         return ""
@@ -55,5 +55,5 @@ def refusal(name: str, value: str | None) -> str:
 
 
 def is_skipped(name: str, value: str | None) -> bool:
-    """Whether an accepted PRAGMA succeeds without being run."""
+    """Return whether an accepted PRAGMA succeeds without being run."""
     return name.lower() in _SKIPPED_ACTIONS or (value is not None and name.lower() in _SKIPPED_SETTINGS)

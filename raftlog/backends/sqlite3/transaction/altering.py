@@ -126,7 +126,10 @@ class AlteredTables:
         return bool(self._cursor.execute(f"SELECT 1 FROM main.{quoted(table)} LIMIT 1").fetchall())
 
     def classify(self) -> Classification:
-        """Call this before the transaction is rolled back, because it copies rows."""
+        """Return the tables that the transaction has altered, and copy those that are small or have computed values.
+
+        Call this before the transaction is rolled back, because it copies rows.
+        """
         schema, before = self._applier.schema, self._before or {}
         schema.forget()
         after = schema.definitions()

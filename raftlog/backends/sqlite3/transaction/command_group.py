@@ -8,7 +8,7 @@ from raftlog.backends.sqlite3.transaction.lifecycle import Transaction
 
 
 class SQLiteGroup(GroupPort):
-    """GroupPort documents the methods. `wrapper` is the DatabaseWrapper."""
+    """The GroupPort for SQLite. GroupPort documents the methods, and `wrapper` is the DatabaseWrapper."""
 
     def __init__(self, wrapper: Any) -> None:
         transaction: Transaction = wrapper.local_transaction

@@ -19,7 +19,7 @@ class InlineTransaction(Transaction):
     cluster_lock_class = NoClusterLock
 
     def wait_until_fresh(self, read_tables: ReadTables = freshness.all_tables, *, writes: bool = False) -> Freshness:
-        """Every commit is in this database."""
+        """Report all tables as fresh without waiting, because every commit is in this database."""
         return Freshness.ALL_TABLES
 
     def prepare_for_test_case(self) -> bool:

@@ -246,7 +246,10 @@ class Transaction(BaseTransaction):
             raise TransactionNotProposed(f"nothing was done: {error}") from error
 
     def _take_hosts_write_lock(self) -> None:
-        """An optimistic transaction waits only briefly, and then takes the cluster's write lock before trying again."""
+        """Take the host's write lock. Raises DatabaseLocked after a timeout.
+
+        An optimistic transaction waits only briefly, and then takes the cluster's write lock before trying again.
+        """
         timeout = self.lock_timeout()
         if self.cluster_lock.is_optimistic:
             if self._wait_for_lock(self.write_lock.take, min(timeout, OPTIMISTIC_WAIT)):
@@ -422,7 +425,11 @@ class Transaction(BaseTransaction):
         self.lock.outside_sqlite(self.log.require_space, log, database)
 
     def apply_result_of(self, write_set: WriteSet, body: bytes) -> ApplyResult:
-        """If the leader refuses the entry because another transaction has the write lock, queue for it and resend."""
+        """Propose an entry and return its result.
+
+        If the leader refuses the entry because another transaction has the write lock, queue for the lock and send the
+        entry again.
+        """
         while True:
             try:
                 return super().apply_result_of(write_set, body)
