@@ -47,7 +47,7 @@ class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
 
     @override
     def __init_subclass__(cls) -> None:
-        """If a subclass replaces a class such as `ops_class`, combine its class with raftlog's (derived.py)."""
+        """Combine each class that a subclass replaces, such as `ops_class`, with raftlog's own (derived.py)."""
         super().__init_subclass__()
         for name in _OVERRIDDEN_CLASSES:
             for base in cls.__mro__[1:]:
@@ -93,7 +93,10 @@ class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
 
     @override
     def close_if_unusable_or_obsolete(self) -> None:
-        """Django calls this around each request, and task runners around each task (rule: fresh reads)."""
+        """Close the connection if Django would, and note that a new request or task begins (rule: fresh reads).
+
+        Django calls this around each request, and task runners around each task.
+        """
         with staleness.local_reads():  # it may probe the connection
             super().close_if_unusable_or_obsolete()
         self._begin_work()
@@ -155,7 +158,10 @@ class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
 
 @cache
 def max_transaction_bytes() -> int:
-    """Read the limit once per process, because loading the settings takes as long as opening a connection."""
+    """Return the limit on the size of a transaction.
+
+    It is read once per process, because loading the settings takes as long as opening a connection.
+    """
     try:
         return current_settings().max_transaction_bytes
     except ImproperlyConfigured:  # the system checks report the error

@@ -29,7 +29,10 @@ def is_migrating(connection: Any) -> bool:
 
 
 def begin(*, using: str, **kwargs: Any) -> None:
-    """Receiver of pre_migrate. It makes _end() the last receiver of post_migrate, because others may insert rows."""
+    """Note that `migrate` has begun, and make _end() the last receiver of post_migrate.
+
+    This receives pre_migrate. _end() must come last because the other receivers may insert rows.
+    """
     if not isinstance(connections[using], BackendPort):
         return
     _migrating.set(using)
@@ -39,7 +42,10 @@ def begin(*, using: str, **kwargs: Any) -> None:
 
 
 def _end(*, using: str, verbosity: int = 1, stdout: Any = None, **kwargs: Any) -> None:
-    """Receiver of post_migrate, which `flush` sends too."""
+    """Raise the counters of the new tables, or print a warning if a data migration is still unapplied.
+
+    This receives post_migrate. `flush` sends that signal too, and is ignored.
+    """
     connection = connections[using]
     if not is_migrating(connection):
         return

@@ -17,7 +17,10 @@ from raftlog.django_internals.migrations import call_after, run_deferred_sql
 
 
 def record_with_migrations(*, using: str, plan: list[tuple[Migration, bool]] | None = None, **kwargs: Any) -> None:
-    """Receiver of pre_migrate. The plan contains the same objects that `migrate` is about to run."""
+    """Make each atomic migration of the plan record itself in its own transaction.
+
+    This receives pre_migrate, whose plan contains the same objects that `migrate` is about to run.
+    """
     if not isinstance(connections[using], BackendPort):
         return
     for migration, _ in plan or ():
@@ -26,12 +29,15 @@ def record_with_migrations(*, using: str, plan: list[tuple[Migration, bool]] | N
 
 
 def _finish_applying(migration: Migration, editor: BaseDatabaseSchemaEditor) -> None:
-    """Without deferred SQL, Django records the migration inside the editor's transaction."""
+    """Run the editor's deferred SQL now, so that Django records the migration inside the editor's transaction."""
     run_deferred_sql(editor)
 
 
 def _record_unapplied(migration: Migration, editor: BaseDatabaseSchemaEditor) -> None:
-    """Django's own DELETE follows after the commit, and finds nothing left to delete."""
+    """Delete the migration's rows from django_migrations inside the editor's transaction.
+
+    Django's own DELETE follows after the commit, and finds nothing left to delete.
+    """
     recorder = MigrationRecorder(editor.connection)
     for app_label, name in [*migration.replaces, (migration.app_label, migration.name)]:
         recorder.record_unapplied(app_label, name)

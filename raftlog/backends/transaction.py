@@ -80,7 +80,10 @@ class BaseTransaction(ABC):
     # A node that is asked to stop waits for an application's transaction (rule: graceful shutdown)
 
     def _delay_shutdown(self) -> None:
-        """Call this before the transaction takes any lock, because it waits while the node holds back new work."""
+        """Register the transaction as open work, for which a stopping node waits.
+
+        Call this before the transaction takes any lock, because it waits while the node holds back new work.
+        """
         if self._open_work is None and not self.log.is_inline:
             self._open_work = open_transaction()
 
@@ -92,9 +95,10 @@ class BaseTransaction(ABC):
     # Fresh reads
 
     def wait_until_fresh(self, read_tables: ReadTables = freshness.all_tables, *, writes: bool = False) -> Freshness:
-        """Call this before a statement chooses its snapshot, without the host's write lock (rule: fresh reads).
+        """Wait until this host's database is fresh enough for a statement, and return which tables are fresh.
 
-        Returns which tables are fresh. Raises ReadNotConfirmed or, if the statement `writes`, TransactionNotProposed.
+        Call this before the statement chooses its snapshot, without the host's write lock (rule: fresh reads). Raises
+        ReadNotConfirmed or, if the statement `writes`, TransactionNotProposed.
         """
         if self.starts_work and not freshness.allowed_staleness():
             self.starts_work = False
@@ -169,7 +173,10 @@ class BaseTransaction(ABC):
                 logger.warning(text, error, extra=log_fields("upkeep_failed", reason=str(error)))
 
     def propose_upkeep(self, step: Upkeep) -> None:
-        """Outside a transaction, send a step that changes no rows. The step has no base, so it never conflicts."""
+        """Propose a step that changes no rows, as an entry of its own.
+
+        Call this outside a transaction. The step has no base, so it never conflicts.
+        """
         write_set = WriteSet.of_steps([step])
         try:
             apply_result = self.apply_result_of(write_set, encode_write_set(write_set))

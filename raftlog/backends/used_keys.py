@@ -53,7 +53,7 @@ class NewCounters:
             self._record()
 
     def finish(self) -> None:
-        """Call this before the editor commits."""
+        """Raise the remaining new counters, and record the new tables. Call this before the editor commits."""
         self.skip_used_keys()  # RunPython may have created a table with a cursor
         self._record()
 

@@ -21,7 +21,10 @@ class DatabaseWrapper(stock.DatabaseWrapper, base.DatabaseWrapper):
 
     @override
     def register_geometry_adapters(self, pg_connection: Any, clear_caches: bool = False) -> None:
-        """Look the types up for each connection, because installing a snapshot gives them other OIDs."""
+        """Register the adapters for PostGIS's types on a connection.
+
+        The types are looked up for each connection, because installing a snapshot gives them other OIDs.
+        """
         names = list(self._type_infos)
         with staleness.local_reads():
             rows = pg_connection.execute(_TYPES, [names]).fetchall()
