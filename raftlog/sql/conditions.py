@@ -79,7 +79,10 @@ class _NotUnderstood(Exception):
 
 @lru_cache(maxsize=4096)
 def analyse(sql: str, placeholder: str) -> Query | None:
-    """Return None if the statement is not understood. `placeholder` is "?" for SQLite and "%s" for PostgreSQL."""
+    """Return the tables of a statement and the conditions on their rows, or None if it is not understood.
+
+    `placeholder` is "?" for SQLite and "%s" for PostgreSQL.
+    """
     short, omitted = shorten_lists(sql, placeholder)
     tokens = TOKENIZERS[placeholder](short)
     offsets = [token.start for token in tokens if (token.kind, token.text) == (TokenKind.OTHER, placeholder)]
@@ -155,7 +158,10 @@ def _split(items: _Items, *separators: str) -> list[_Items]:
 
 
 def _end_of_where(items: _Items) -> int:
-    """SQLite allows FOR and OFFSET as names, so these only count where a name cannot be meant."""
+    """Return the position at which a WHERE clause ends.
+
+    SQLite allows FOR and OFFSET as names, so these only count where a name cannot be meant.
+    """
     for at, (item, following) in enumerate(zip(items, [*items[1:], None], strict=False)):
         is_offset = item == "OFFSET" and type(following) is str and following.isdigit()
         if item in _AFTER_WHERE or is_offset or (item == "FOR" and following in ("UPDATE", "NO", "SHARE", "KEY")):
@@ -239,7 +245,7 @@ class _Parser:
                 self._search(item, scope)
 
     def _select(self, items: _Items, outer: _Scope) -> Column | None:
-        """Analyse what follows the word SELECT. Returns the query's result if that is just one column."""
+        """Analyse what follows the word SELECT. Return the query's result if that is just one column."""
         end = _end_of_where(items)
         _require("FROM" not in items[end:] and "WHERE" not in items[end:])
         head, where = _cut(items[:end], "WHERE")

@@ -109,7 +109,7 @@ def postgresql_statements(sql: str, tokens: Sequence[Token]) -> tuple[str, ...]:
 
 @cache
 def _compiled(dialect: str) -> re.Pattern[str]:
-    """A process needs at most one dialect."""
+    """Compile a dialect's pattern on first use, because a process needs at most one dialect."""
     return re.compile(dialect, re.DOTALL)
 
 
@@ -252,7 +252,10 @@ class Words(Sequence[str]):
         return len(self)
 
     def _after_clause(self, position: int) -> int:
-        """SEARCH … BY a, b SET name; CYCLE a, b SET name [TO x DEFAULT y] USING name."""
+        """Return the position after the SEARCH or CYCLE clause that begins here.
+
+        The forms are `SEARCH … BY a, b SET name` and `CYCLE a, b SET name [TO x DEFAULT y] USING name`.
+        """
         is_search = self[position] == "SEARCH"
         while position < len(self) and self[position] != ("SET" if is_search else "USING"):
             position += 1
