@@ -14,7 +14,10 @@ require(LazyObject, "_wrapped")
 
 @functools.cache
 def _require_user_cache() -> None:
-    """This cannot be done on import, because Django's middleware imports models."""
+    """Raise RuntimeError unless Django's middleware still caches the user under the expected name.
+
+    This cannot be done on import, because Django's middleware imports models.
+    """
     if apps.is_installed("django.contrib.auth"):
         from django.contrib.auth import middleware  # noqa: PLC0415
 

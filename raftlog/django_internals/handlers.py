@@ -22,18 +22,21 @@ def forget_database_settings() -> None:
 
 
 def existing_item(handler: Any, alias: str) -> Any:
-    """Like `handler[alias]`, but return None instead of creating a connection or a cache backend."""
+    """Return `handler[alias]` if that connection or cache backend exists, and None instead of creating it."""
     return getattr(handler._connections, alias, None)
 
 
 def stop_logging_queries(connection: Any) -> None:
-    """With DEBUG, Django has no setting for that."""
+    """Keep a connection from logging its queries under DEBUG. Django has no setting for that."""
     connection.make_debug_cursor = connection.make_cursor
 
 
 @contextmanager
 def wrapping_queries(connection: Any, wrapper: Callable[..., Any], *, is_outermost: bool = False) -> Iterator[None]:
-    """Like execute_wrapper(), which ends by removing the last wrapper, even one that a signal handler has added."""
+    """Pass the connection's queries through `wrapper` during the block, and then remove that same wrapper.
+
+    Django's execute_wrapper() removes the last wrapper instead, even one that a signal handler has added.
+    """
     wrappers = connection.execute_wrappers
     wrappers.insert(0 if is_outermost else len(wrappers), wrapper)
     try:

@@ -85,7 +85,10 @@ def call_before_serving(function: Callable[[], None]) -> None:
 
 
 def _is_about_to_serve(command: BaseCommand) -> bool:
-    """`runserver_plus` also checks the migrations in the reloader's parent, whose code is never reloaded."""
+    """Return whether the command is a development server, and this is the process that will serve.
+
+    `runserver_plus` also checks the migrations in the reloader's parent, whose code is never reloaded.
+    """
     names = _names_of(command)
     if "runserver_plus" in names:
         return os.environ.get("WERKZEUG_RUN_MAIN") == "true" or "--noreload" in sys.argv

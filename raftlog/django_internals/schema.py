@@ -10,14 +10,14 @@ require(BaseDatabaseSchemaEditor, "sql_rename_table", "sql_delete_fk")
 
 
 def rename_table(connection: Any, table: str, name: str) -> None:
-    """Unlike the schema editor, this also works inside a transaction on SQLite."""
+    """Rename a table. Unlike the schema editor, this also works inside a transaction on SQLite."""
     names = {"old_table": connection.ops.quote_name(table), "new_table": connection.ops.quote_name(name)}
     with connection.cursor() as cursor:
         cursor.execute(connection.SchemaEditorClass.sql_rename_table % names)
 
 
 def drop_foreign_key(connection: Any, table: str, name: str) -> None:
-    """SQLite cannot do this."""
+    """Drop a table's foreign key constraint by its name. SQLite does not support this."""
     quote = connection.ops.quote_name
     with connection.cursor() as cursor:
         cursor.execute(connection.SchemaEditorClass.sql_delete_fk % {"table": quote(table), "name": quote(name)})

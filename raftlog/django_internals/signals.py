@@ -8,5 +8,8 @@ require(Signal, "receivers")
 
 
 def has_any_receiver(signal: Signal) -> bool:
-    """`Signal.has_listeners()` ignores receivers that name a sender."""
+    """Return whether the signal has a receiver for any sender.
+
+    `Signal.has_listeners()` ignores receivers that name a sender.
+    """
     return bool(signal.receivers)
