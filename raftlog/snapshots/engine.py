@@ -14,7 +14,10 @@ from raftlog.snapshots.space import Need
 
 
 class SnapshotEngine(Protocol):
-    """`alias` is that of the replicated database. All functions raise SnapshotError and OSError."""
+    """The functions of an engine's `snapshot` module.
+
+    `alias` is that of the replicated database. All functions raise SnapshotError and OSError.
+    """
 
     def make(self, alias: str, path: Path, started: Callable[[Position], None], on_progress: Progress) -> Contents:
         """Copy the database into an empty file. `started` is called with the position before each attempt."""
@@ -25,12 +28,12 @@ class SnapshotEngine(Protocol):
         """Replace the contents of the database, and return its new position. `may_move` lets this use up the file."""
 
     def resume_install(self, alias: str, base_index: int) -> None:
-        """Before the node starts, complete an install() that was interrupted after it had moved the file."""
+        """Complete an install() that was interrupted after it had moved the file. Call this before the node starts."""
 
     def replace(
         self, alias: str, path: Path, header: SnapshotHeader, on_progress: Progress, move_aside: Callable[[], None]
     ) -> Position:
-        """Like install(), on a host whose node is stopped. `move_aside` preserves the old database."""
+        """Install a snapshot on a host whose node is stopped. `move_aside` preserves the old database."""
 
     def dry_run(
         self, alias: str, path: Path, header: SnapshotHeader, on_progress: Progress, *, is_live: bool
@@ -45,10 +48,13 @@ class SnapshotEngine(Protocol):
     def space_to_install(self, alias: str, size: int) -> list[Need]: ...
 
     def vacuum(self, alias: str, on_progress: Progress) -> tuple[int, int, str]:
-        """Rewrite the database compactly. Returns its size in bytes before and afterwards, and why old rows remain."""
+        """Rewrite the database compactly. Return its size in bytes before and afterwards, and why old rows remain."""
 
     def run_upkeep(self, alias: str, statement: UpkeepStatement, meanwhile: Callable[[], None]) -> None:
-        """PostgreSQL: run another host's ANALYZE or VACUUM. `meanwhile` is called now and then, and may raise."""
+        """Run another host's ANALYZE or VACUUM. Only PostgreSQL needs this.
+
+        `meanwhile` is called periodically, and may raise.
+        """
 
 
 def snapshot_engine(alias: str) -> SnapshotEngine:

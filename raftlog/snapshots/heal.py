@@ -42,7 +42,10 @@ class OfferedSnapshot:
 
 @dataclass
 class Healing(MaintenanceHooks):
-    """The state-machine thread calls everything but offer() and edits()."""
+    """Reopens a database that was replaced, and installs the snapshots that the pull thread offers.
+
+    The state-machine thread calls everything but offer() and edits().
+    """
 
     _machine: DatabaseStateMachine
     _install: Install
@@ -85,7 +88,7 @@ class Healing(MaintenanceHooks):
         self._machine.notice_other_writers()
 
     def recover(self, error: DatabaseReplaced) -> int:
-        """See ports.MaintenanceHooks.
+        """Reopen the replaced database, and return the index of the last entry applied to it (ports.MaintenanceHooks).
 
         Raises:
             ApplyStopped: no node has the missing entries, or the database is unusable.
@@ -116,7 +119,7 @@ class Healing(MaintenanceHooks):
         return self._snapshot is not None
 
     def install(self, keys: list[bytes], on_installed: OnApplied) -> bool:
-        """See ports.MaintenanceHooks."""
+        """Install the snapshot that was offered, and return whether that succeeded (ports.MaintenanceHooks)."""
         snapshot, self._snapshot = self._snapshot, None
         if snapshot is None:
             return False
@@ -170,7 +173,7 @@ class Healing(MaintenanceHooks):
 
 
 def refuse_lost(raft: Raft, last_applied: int) -> None:
-    """Raises ApplyStopped if the database lacks entries that neither this log nor another member has."""
+    """Raise ApplyStopped if the database lacks entries that neither this log nor another member has."""
     if last_applied < raft.log.base.index and set(raft.configuration.servers) <= {raft.node_id}:
         raise ApplyStopped(
             f"the database has applied entry {last_applied}, the log begins after entry {raft.log.base.index}, and "

@@ -7,7 +7,7 @@ Progress = Callable[[int, int], object]
 
 
 def ignore_progress(done: int, total: int) -> None:
-    """The default progress callback, which does nothing."""
+    """Do nothing. This is the default progress callback."""
 
 
 def part_of(on_progress: Progress, number: int, parts: int) -> Progress:

@@ -28,7 +28,9 @@ def why_path_is_published(path: str | Path) -> str:
 
 
 def why_storage_is_published(alias: str, cluster: str, storage: object = None) -> str:
-    """Like why_path_is_published(), for the backups of `cluster` in a storage. An unknown alias gives "".
+    """Return why the site would publish the backups of `cluster` in a storage, or "" if it would not.
+
+    An unknown alias gives "".
 
     A storage whose constructor fails, for example during an outage, is judged by its definition alone. Code that is
     about to write must therefore pass its own instance as `storage`.
@@ -55,7 +57,10 @@ def bucket_of(storage: object) -> tuple[str, str] | None:
 
 
 def _instance_or_options(alias: str) -> object:
-    """Only an instance combines OPTIONS with class attributes and with settings such as AWS_DEFAULT_ACL."""
+    """Return an instance of the storage or, if it cannot be created, an object with its OPTIONS as attributes.
+
+    Only an instance combines OPTIONS with class attributes and with settings such as AWS_DEFAULT_ACL.
+    """
     definition: dict[str, Any] = settings.STORAGES.get(alias, {})
     try:
         return storages.create_storage(definition)
@@ -78,7 +83,7 @@ def _why_acl_is_public(storage: Any, cluster: str) -> str:
 
 
 def _is_public_acl(acl: object) -> bool:
-    """An "authenticated" reader is any customer of the provider."""
+    """Return whether an ACL lets outsiders read. An "authenticated" reader is any customer of the provider."""
     return str(acl).lower().startswith(("public", "authenticated"))
 
 

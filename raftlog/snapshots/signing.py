@@ -40,6 +40,6 @@ def signature(key: bytes, data: bytes) -> bytes:
 
 
 def check_signed(keys: Sequence[bytes], data: bytes, signed: bytes, name: object) -> None:
-    """Raises WrongSignature, with the `name` of the file, unless one of the keys has signed `data`."""
+    """Raise WrongSignature, with the `name` of the file, unless one of the keys has signed `data`."""
     if not any(hmac.compare_digest(signature(key, data), signed) for key in keys):
         raise WrongSignature(name)

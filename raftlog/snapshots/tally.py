@@ -33,6 +33,6 @@ class Tally:
             self._steps[step]["bytes"] += size
 
     def as_data(self) -> dict[str, dict[str, Any]]:
-        """Step -> {"done", "failed", "given_up": counts, "bytes", "seconds"}."""
+        """Return the counters of each step: "done", "failed", "given_up", "bytes" and "seconds"."""
         with self._lock:
             return {step: dict(counts) for step, counts in self._steps.items()}

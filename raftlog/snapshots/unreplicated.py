@@ -87,7 +87,7 @@ def describe_rows(tables: int, rows: int) -> str:
 
 
 def refuse_unreplicated(settings: Settings) -> None:
-    """Raises DatabaseNotAdopted if the database has tables of the project, and no log was ever applied to it."""
+    """Raise DatabaseNotAdopted if the database has tables of the project, and no log was ever applied to it."""
     alias = settings.database
     found = inspect_database(alias)
     if not found.tables or found.applied_index:
