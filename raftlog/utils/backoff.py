@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 
 class Backoff:
-    """The delay doubles from `first` to `limit` seconds. `jitter` returns a random number in [0, 1)."""
+    """A delay that doubles from `first` to `limit` seconds. `jitter` returns a random number in [0, 1)."""
 
     def __init__(self, first: float, limit: float, jitter: Callable[[], float]) -> None:
         self._first = first

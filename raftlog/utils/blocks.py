@@ -43,7 +43,10 @@ class Block:
 
 
 def block[**Parameters](generator: Callable[Parameters, Iterator[None]]) -> Callable[Parameters, Block]:
-    """Like contextmanager(), whose decorator would end the block before a coroutine has begun."""
+    """Turn a generator function into a context manager that can also decorate a coroutine function.
+
+    As a decorator, the result of contextmanager() would end the block before the coroutine has begun.
+    """
     manager = contextmanager(generator)
 
     @functools.wraps(generator)

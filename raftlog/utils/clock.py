@@ -26,7 +26,7 @@ monotonic: Final[Callable[[], float]] = (
 
 
 def wall_microseconds() -> int:
-    """Microseconds since the epoch, by this machine's wall clock."""
+    """Return the microseconds since the epoch, by this machine's wall clock."""
     return _time_ns() // 1000
 
 
@@ -36,5 +36,5 @@ def sleep(seconds: float) -> None:
 
 
 def has_green_threads() -> bool:
-    """Whether gevent has replaced threads with greenlets, in which case a blocking system call stops them all."""
+    """Return whether gevent has replaced threads with greenlets, so that a blocking system call stops them all."""
     return not isinstance(threading.get_ident, BuiltinFunctionType)

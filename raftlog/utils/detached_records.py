@@ -32,7 +32,10 @@ class DetachedRecord(NamedTuple):
 
 
 def detach(record: logging.LogRecord) -> DetachedRecord:
-    """The original is unchanged, because other handlers get it too, and its exception may still be propagating."""
+    """Return a copy of a log record that keeps no frame, variable or large object alive, with its size.
+
+    The original is unchanged, because other handlers get it too, and its exception may still be propagating.
+    """
     copier, detached = _Copier(), copy.copy(record)
     vars(detached).update({name: copier.copy(value) for name, value in vars(record).items() if name != "exc_info"})
     if record.exc_info and (error := record.exc_info[1]) is not None:
@@ -95,7 +98,10 @@ class _Copier:
         return copied
 
     def _of_same_class(self, error: BaseException, depth: int) -> BaseException | None:
-        """Return None if the class needs more than its arguments and simple attributes to give the same text."""
+        """Return a copy of an exception with the same class and text.
+
+        Return None if the class needs more than its arguments and simple attributes to give that text.
+        """
         kind = type(error)
         with suppress(Exception):  # the project's class may raise anything
             if isinstance(error, BaseExceptionGroup):
@@ -141,7 +147,10 @@ def _generator() -> Iterator[None]:
 
 @lru_cache(maxsize=4096)
 def _empty_frame(module: str, path: str, function: str, line: int) -> FrameType:
-    """Only the frame of a generator that has not started has no reference to its caller's."""
+    """Return a frame that has this location, but no variables and no caller.
+
+    It is the frame of a generator that has not started, because any other frame refers to its caller's.
+    """
     code = _generator.__code__.replace(co_filename=path, co_name=function, co_qualname=function, co_firstlineno=line)
     frame: FrameType = FunctionType(code, {"__name__": module, "__file__": path})().gi_frame
     return frame
@@ -160,5 +169,8 @@ def _text_of(value: object) -> str:
 
 
 def _shortened(text: str) -> str:
-    """Keep both ends, because the last lines of a traceback matter most."""
+    """Cut the middle out of a text that is longer than MAX_TEXT.
+
+    Both ends are kept, because the last lines of a traceback matter most.
+    """
     return text if len(text) <= MAX_TEXT else text[: MAX_TEXT // 2] + OMITTED + text[-MAX_TEXT // 2 :]

@@ -35,7 +35,7 @@ def marked_as_english(text: str) -> SafeString:
 
 
 def counted(count: int, one: str, many: str) -> str:
-    """For example "1 call was" or "1,200 calls were"."""
+    """Return a number with its singular or plural phrase, for example "1 call was" or "1,200 calls were"."""
     return f"{count:,} {one if count == 1 else many}"
 
 

@@ -25,7 +25,10 @@ DATABASE: Final = 2
 
 
 class Pause(NamedTuple):
-    """The forking thread calls `begin` before the fork, and `end` after the fork in the parent."""
+    """Suspends some activity during a fork.
+
+    The forking thread calls `begin` before the fork, and `end` after the fork in the parent.
+    """
 
     begin: Callable[[], None]
     end: Callable[[], None]
@@ -55,7 +58,10 @@ def _before_fork() -> None:
 
 
 def _after_fork() -> None:
-    """End only what was begun: another thread may have loaded a module with a pause of its own meanwhile."""
+    """End the pauses that this thread began before the fork.
+
+    Only those are ended, because another thread may have loaded a module with a pause of its own meanwhile.
+    """
     for pause in reversed(getattr(_forking, "begun", [])):
         pause.end()
 
@@ -122,7 +128,10 @@ def _native_thread_ids() -> set[int | None]:
 
 
 def is_uwsgi_master() -> bool:
-    """Whether uWSGI may still fork this process. Without --master, that is the first worker while it loads."""
+    """Return whether this is a process that uWSGI may still fork.
+
+    Without --master, that is the first worker while it loads.
+    """
     uwsgi = sys.modules.get("uwsgi")
     return uwsgi is not None and uwsgi.worker_id() == 0 and uwsgi.masterpid() in (0, os.getpid())
 

@@ -30,7 +30,10 @@ def wait_for_other_threads() -> None:
 
 
 def abandon_others() -> None:
-    """In a child, discard the imports that began after the wait. The child repeats them if it needs their modules."""
+    """Discard, in a forked child, the imports that other threads began after wait_for_other_threads().
+
+    The child repeats them if it needs their modules.
+    """
     for name in list(_locked_by_others()):
         del _module_locks[name]
         if getattr(getattr(sys.modules.get(name), "__spec__", None), "_initializing", False):

@@ -106,7 +106,7 @@ class HandlerQueue(QueueListener):
         self._emit(item.record)
 
     def _emit(self, record: logging.LogRecord) -> None:
-        """Skip the handler's filters, which have run on the record's own thread."""
+        """Pass a record to the handler, skipping its filters, which have run on the record's own thread."""
         try:
             with self.handler.lock or threading.Lock():
                 self.handler.emit(record)
@@ -131,7 +131,10 @@ class _Queues:
                 logger.addFilter(self)
 
     def filter(self, record: logging.LogRecord) -> bool:
-        """Cover the handlers that are new. `runserver`, for one, applies LOGGING again after the node has started."""
+        """Give each new handler of the record's logger a queue, and let the record pass.
+
+        Handlers can appear late: `runserver`, for one, applies LOGGING again after the node has started.
+        """
         self._cover(record.name)
         return True
 
@@ -170,7 +173,7 @@ class _Queues:
         return uncovered
 
     def start_over_in_child(self) -> None:
-        """The parent's threads do not exist here."""
+        """Reset the queues in a forked child, where the parent's threads do not exist."""
         self._lock = threading.RLock()
         self._users = 0
         self._uncover()

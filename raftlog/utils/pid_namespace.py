@@ -1,4 +1,7 @@
-"""The containers of one host share its database and often its host name, but each has its own process IDs."""
+"""Identifies the PID namespace of this process.
+
+The containers of one host share its database and often its host name, but each has its own process IDs.
+"""
 
 import functools
 import os

@@ -15,7 +15,7 @@ class ProcessStat(NamedTuple):
 
 
 def read_stat(pid: int | str, *, directory: int | None = None) -> ProcessStat | None:
-    """Return None if the process has ended, and on systems without /proc.
+    """Return the state, parent and group of a process, or None if it has ended or the system has no /proc.
 
     `directory` is a file descriptor of the directory that lists `pid`, if that is not /proc.
     """

@@ -14,6 +14,6 @@ class RateLimit:
         self._paid_until = now
 
     def delay(self, size: int, now: float) -> float:
-        """Seconds to wait after `size` more bytes."""
+        """Count `size` more bytes, and return the seconds to wait in order to stay within the rate."""
         self._paid_until = max(self._paid_until, now - BURST) + size / self._rate
         return max(0.0, self._paid_until - now)

@@ -30,7 +30,7 @@ def require_use(owner: type | ModuleType, name: str) -> None:
 
 
 def require_key(owner: type | ModuleType, name: str) -> None:
-    """Like require_use(), for the key of a dictionary."""
+    """Raise RuntimeError unless the module of `owner` uses this dictionary key. See require_use()."""
     _require_in_source(owner, name, f"[\"']{name}[\"']")
 
 
