@@ -1,4 +1,4 @@
-"""What raftlog asks of a whole database, in each engine's own SQL. port.py has what raftlog asks of one connection.
+"""The interface for operations on a whole database, in each engine's own SQL. port.py has those on one connection.
 
 Each engine's `administration` module implements this interface. The interface also works with the stock ENGINE, before
 a database is adopted.
@@ -52,18 +52,18 @@ class Administration(ABC):
 
     @abstractmethod
     def check_integrity(self) -> tuple[str, list[str]]:
-        """Run the database's own checks. Returns what was checked, and a sentence for each problem."""
+        """Run the database's own checks. Return what was checked, and a sentence for each problem."""
 
     def commits_after_position(self, query: Query) -> int:
-        """PostgreSQL: count the entries whose rows the primary has committed, but not yet its applied index."""
+        """Count the entries whose rows the primary has committed, but not yet its applied index (PostgreSQL only)."""
         return 0
 
     def blocking_sessions(self, pids: list[str]) -> dict[str, list[str]]:
-        """PostgreSQL: return the sessions that block each of these sessions on the primary."""
+        """Return the sessions that block each of these sessions on the primary (PostgreSQL only)."""
         return {}
 
     def modules(self) -> list[str]:
-        """SQLite: return the names of the modules for virtual tables that this host has."""
+        """Return the names of the modules for virtual tables that this host has (SQLite only)."""
         return []
 
     def setup_problems(self) -> list[tuple[str, str]]:
@@ -78,7 +78,7 @@ class Administration(ABC):
 
     @abstractmethod
     def prepare_adoption(self) -> None:
-        """Called before raftlog first writes to a database that it adopts."""
+        """Prepare a database for adoption. This is called before raftlog first writes to it."""
 
     @abstractmethod
     def allow_writes(self) -> None:
@@ -86,7 +86,7 @@ class Administration(ABC):
 
     @abstractmethod
     def drop_own_objects(self, statements: Sequence[str]) -> None:
-        """In one transaction on only this host, drop raftlog's functions and triggers, and run `statements`."""
+        """Drop raftlog's functions and triggers and run `statements`, in one transaction and only on this host."""
 
     # Replacing a database. Both methods return a line for each step, and also raise OSError and SnapshotError.
 
@@ -99,7 +99,7 @@ class Administration(ABC):
 
     @abstractmethod
     def preserve(self, data_dir: Path, stamp: str, on_progress: Callable[[int, int], object]) -> list[str]:
-        """Like move_aside(), for a database that a snapshot is about to replace.
+        """Save the contents of a database that a snapshot is about to replace, as move_aside() does.
 
         The database need not be empty afterwards. If it has to be copied, `on_progress` gets the bytes: done, total.
         """
@@ -110,7 +110,10 @@ def engine_module(vendor: str, name: str) -> Any:
 
 
 def administration_of(connection: Any) -> Administration:
-    """Raises KeyError if the database is neither SQLite nor PostgreSQL, which the system checks report."""
+    """Return the Administration for the engine of this connection.
+
+    Raises KeyError if the database is neither SQLite nor PostgreSQL, which the system checks report.
+    """
     found: Administration = engine_module(connection.vendor, "administration").DatabaseAdministration(connection)
     return found
 

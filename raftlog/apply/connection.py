@@ -90,6 +90,6 @@ class ApplyConnection:
             raise UnknownEntry(f"entry {entry.index}: {error}") from error
 
     def was_changed_elsewhere(self) -> bool:
-        """See TransactionPort. Raises Django's database errors."""
+        """Return whether another connection has committed since the last call. Raises Django's database errors."""
         with self.connection.wrap_database_errors:
             return self.transactions.was_changed_elsewhere()

@@ -47,7 +47,7 @@ _DRIVERS: Final = ("sqlite3", "psycopg", "psycopg2")
 
 
 def is_infrastructure(error: BaseException, driver_error: type[Exception]) -> bool:
-    """Whether a database error may be particular to this host. is_refusal() narrows this down."""
+    """Return whether a database error may be particular to this host. is_refusal() narrows this down."""
     if isinstance(error, (IntegrityError, DataError, transaction.TransactionManagementError)):
         return False
     cause = error.__cause__ if isinstance(error, DjangoDatabaseError) else error
@@ -62,24 +62,24 @@ def is_infrastructure(error: BaseException, driver_error: type[Exception]) -> bo
 
 
 def lacks_schema(error: BaseException) -> bool:
-    """Whether a statement failed because a table or column is missing."""
+    """Return whether a statement failed because a table or column is missing."""
     cause = error.__cause__ if isinstance(error, DjangoDatabaseError) else error
     code = getattr(cause, "sqlstate", None)
     return code in POSTGRESQL_LACKS if code else bool(SQLITE_LACKS.match(str(cause)))
 
 
 def is_deadlock(error: Exception) -> bool:
-    """Whether PostgreSQL ended a deadlock by failing this transaction."""
+    """Return whether PostgreSQL ended a deadlock by failing this transaction."""
     return getattr(error.__cause__, "sqlstate", None) == "40P01"
 
 
 def is_cancellation(error: Exception) -> bool:
-    """Whether PostgreSQL failed this transaction because its statement was cancelled."""
+    """Return whether PostgreSQL failed this transaction because its statement was cancelled."""
     return getattr(error.__cause__, "sqlstate", None) == "57014"
 
 
 def is_damage(error: Exception) -> bool:
-    """Whether the database's files are corrupt, in which case it must be rebuilt because retrying won't help."""
+    """Return whether the database's files are corrupt. It must then be rebuilt, because retrying won't help."""
     cause = error.__cause__ if isinstance(error, DjangoDatabaseError) else error
     if getattr(cause, "sqlstate", None) in POSTGRESQL_DAMAGED:
         return True
@@ -87,7 +87,7 @@ def is_damage(error: Exception) -> bool:
 
 
 def is_full_disk(error: Exception) -> bool:
-    """Whether the database has no room on its disk."""
+    """Return whether the database has no room on its disk."""
     cause = error.__cause__ if isinstance(error, DjangoDatabaseError) else error
     if getattr(cause, "sqlite_errorcode", 0) == SQLITE_FULL or getattr(cause, "sqlstate", "") == POSTGRESQL_DISK_FULL:
         return True
@@ -108,7 +108,7 @@ _CALL_ERRORS: Final = ("ProgrammingError", "DataError", "NotSupportedError")
 
 
 def is_refusal(error: BaseException) -> bool:
-    """Whether a database error is about the statement, and not about disk, memory, locks or the connection."""
+    """Return whether a database error is about the statement, and not about disk, memory, locks or the connection."""
     cause = error.__cause__ if isinstance(error, DjangoDatabaseError) else error
     if (code := getattr(cause, "sqlite_errorcode", None)) is not None:
         return code & 0xFF in _STATEMENT_ERRORS
@@ -120,7 +120,7 @@ def is_refusal(error: BaseException) -> bool:
 
 
 def is_invalid_text(error: BaseException | None) -> bool:
-    """Whether SQLite has returned text that its driver cannot decode."""
+    """Return whether SQLite has returned text that its driver cannot decode."""
     return str(error).startswith("Could not decode to UTF-8")
 
 

@@ -10,12 +10,12 @@ from raftlog.django_internals.transactions import blocks_of_project, blocks_of_t
 
 
 def has_table(connection: BaseDatabaseWrapper, name: str) -> bool:
-    """Whether the connection sees a table of this name."""
+    """Return whether the connection sees a table of this name."""
     return administration_of(connection).has_table(name)
 
 
 def is_inside_transaction(connection: BaseDatabaseWrapper) -> bool:
-    """Whether an atomic() block is open, other than those that Django's TestCase wraps around each test."""
+    """Return whether an atomic() block is open, other than those that Django's TestCase wraps around each test."""
     if not connection.in_atomic_block:
         return False
     return bool(blocks_of_project(connection)) or not blocks_of_test_case(connection)

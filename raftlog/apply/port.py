@@ -57,26 +57,30 @@ class TransactionPort:
         raise NotImplementedError
 
     def primary_epoch(self) -> int:
-        """PostgreSQL: return the epoch in which this host is the primary after the entries so far, or 0."""
+        """Return the epoch in which this host is PostgreSQL's primary after the entries so far, or 0."""
         return 0
 
     def primary_id(self) -> str:
-        """PostgreSQL: return the member that is the primary after the entries so far, or ""."""
+        """Return the member that is PostgreSQL's primary after the entries so far, or ""."""
         return ""
 
     def has_committed(self, index: int) -> bool:
-        """PostgreSQL: whether this host, as the primary, has committed the transaction of the current entry, `index`.
+        """Return whether this host, as PostgreSQL's primary, has committed the transaction of the current entry.
 
-        That commit is separate from the apply transaction, and so remains if apply() raises or is rolled back.
+        That commit of entry `index` is separate from the apply transaction, and so remains if apply() raises or is
+        rolled back.
         """
         return False
 
     def may_commit_later(self) -> bool:
-        """PostgreSQL: whether queries already see the effects of the entries so far, and none waits for the commit."""
+        """Return whether the apply transaction's commit can be postponed (PostgreSQL only).
+
+        It can if queries already see the effects of the entries so far, and none waits for the commit.
+        """
         return False
 
     def close_gate(self) -> None:
-        """PostgreSQL: end this primary's transactions, and admit no more. Called between apply transactions."""
+        """End the transactions on this PostgreSQL primary, and admit no more. Called between apply transactions."""
 
     def end_short_transactions(self) -> None:
         """Undo what short transactions have left in the database session.
@@ -111,7 +115,7 @@ class TransactionPort:
         """Shrink files that have grown only temporarily. Called often, between transactions."""
 
     def was_changed_elsewhere(self) -> bool:
-        """Whether another connection has committed since the last call. The first call may return True."""
+        """Return whether another connection has committed since the last call. The first call may return True."""
         raise NotImplementedError
 
 
@@ -176,63 +180,81 @@ class BackendPort:
         raise NotImplementedError
 
     def has_failed_statement(self) -> bool:
-        """PostgreSQL: whether the open transaction accepts nothing but a rollback, because of an error."""
+        """Return whether the open transaction accepts nothing but a rollback, because of an error (PostgreSQL only)."""
         return False
 
     def has_conflicted(self) -> bool:
-        """Whether a conflict has aborted the open transaction, even if the application has caught the exception."""
+        """Return whether a conflict has aborted the open transaction, even if the application caught the error."""
         return False
 
     def holds_write_lock(self) -> bool:
-        """SQLite: whether this connection holds the cluster's write lock between transactions, for a schema editor."""
+        """Return whether this connection holds the cluster's write lock between transactions (SQLite only).
+
+        It does so for a schema editor.
+        """
         return False
 
     def configure_for_apply(self) -> None:
-        """Called after the apply thread has connected. Raises Django's database errors."""
+        """Configure the connection for applying the log, once the apply thread has connected.
+
+        Raises Django's database errors.
+        """
         raise NotImplementedError
 
     def applying(self) -> AbstractContextManager[TransactionPort]:
-        """Within this context the connection applies the log, so its writes are committed locally."""
+        """Return a context in which the connection applies the log, so that its writes are committed locally."""
         raise NotImplementedError
 
     def apply_port(self) -> TransactionPort:
-        """Like applying(), but for as long as this connection is open. Used by the apply thread."""
+        """Return the port through which the apply thread applies the log.
+
+        Unlike that of applying(), it lasts for as long as this connection is open.
+        """
         raise NotImplementedError
 
     def begin_filling(self) -> None:
-        """The node is about to open its database. Applications may not open a new file before end_filling()."""
+        """Keep applications from opening a new database file until end_filling().
+
+        The node calls this just before it opens its database.
+        """
 
     def end_filling(self) -> None:
-        """Applications may open the database."""
+        """Let applications open the database."""
 
     def is_filling(self) -> bool:
-        """Whether applications are still kept from opening the database."""
+        """Return whether applications are still kept from opening the database."""
         return False
 
     def host_write_lock(self) -> AbstractContextManager[None]:
-        """Within this context no other connection on this host can write. This connection must be closed."""
+        """Return a context in which no other connection on this host can write. This connection must be closed."""
         return contextlib.nullcontext()
 
     def unblocking(self, raw: Any) -> AbstractContextManager[None]:
-        """Within this context, application transactions that block the driver connection `raw` are cancelled."""
+        """Return a context in which application transactions that block the driver connection `raw` are cancelled."""
         return contextlib.nullcontext()
 
     def begin_consistent(self, raw: Any) -> None:
-        """PostgreSQL: begin a read-only transaction on `raw` whose rows are exactly those of its applied index."""
+        """Begin a read-only PostgreSQL transaction on `raw` whose rows are exactly those of its applied index."""
         raw.execute("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
 
     def end_transactions(self, raw: Any) -> None:
-        """PostgreSQL: if this server was the primary, roll back its transactions before a snapshot is installed."""
+        """Roll back this server's transactions before a snapshot is installed, if it was PostgreSQL's primary."""
 
     def note_replaced(self, raw: Any) -> None:
-        """PostgreSQL: called in the transaction that installs a snapshot, before the commit."""
+        """Record that a snapshot has replaced the database (PostgreSQL only).
+
+        This is called in the transaction that installs the snapshot, before the commit.
+        """
 
     def node_parameters(self) -> dict[str, Any]:
         """Return the parameters that replace the ones of DATABASES on the node's own connections."""
         return {}
 
     def project_role(self, raw: Any) -> str:
-        """PostgreSQL: return the role under which the project's statements run. `raw` is a connection of the node."""
+        """Return the role under which the project's statements run (PostgreSQL only).
+
+        `raw` is a connection of the node.
+        """
         raise NotImplementedError
 
     def pooler_problem(self) -> str:

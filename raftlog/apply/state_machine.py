@@ -197,7 +197,10 @@ class DatabaseStateMachine:
             self._database = None
 
     def apply(self, batch: EntryBatch) -> list[Outcome]:
-        """See ports.StateMachine. Raises ValueError if `batch` does not start at last_applied + 1."""
+        """Apply a batch of committed entries, and return their outcomes (see ports.StateMachine).
+
+        Raises ValueError if `batch` does not start at last_applied + 1.
+        """
         if batch.first_index != self.last_applied + 1:
             raise ValueError(
                 f"the batch starts at entry {batch.first_index}, but the last applied entry is {self.last_applied}. "
@@ -324,7 +327,10 @@ class DatabaseStateMachine:
             dispatcher.run_entries(batch)
 
     def _stop_being_primary(self, database: ApplyConnection) -> None:
-        """The other hosts must apply a held entry before this one, and no transaction may miss what they then show."""
+        """End this host's role as PostgreSQL's primary, if it has that role.
+
+        The other hosts must apply a held entry before this host does, and no transaction may miss what they then show.
+        """
         if self._primary_epoch:
             with database.connection.wrap_database_errors:
                 database.transactions.close_gate()
@@ -387,7 +393,7 @@ class DatabaseStateMachine:
                 self._database.close()
 
     def _stop_if_diverged(self) -> None:
-        """If the database has diverged, apply nothing more and wait for the node to stop.
+        """Apply nothing more and wait for the node to stop, if the database has diverged.
 
         Raises NeedsSnapshot, ApplyStopped.
         """
@@ -423,7 +429,7 @@ class DatabaseStateMachine:
         return database, None
 
     def reopen(self) -> None:
-        """After DatabaseReplaced, continue from the current database or create a new one. Raises ApplyStopped."""
+        """Continue from the current database after DatabaseReplaced, or create a new one. Raises ApplyStopped."""
         delay = FIRST_RETRY
         self._database = self._database or ApplyConnection(self.alias)
         while True:

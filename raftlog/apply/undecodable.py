@@ -11,7 +11,10 @@ DECODE_ERRORS: Final = (msgspec.MsgspecError, ValueError, TypeError, OverflowErr
 
 
 def undecodable(what: str, error: Exception, *, may_be_newer: bool) -> InvalidEntry:
-    """Return MalformedEntry only if no host can decode it. How deeply values may be nested depends on the host."""
+    """Return the exception for an entry that cannot be decoded.
+
+    It is MalformedEntry only if no host can decode the entry. How deeply values may be nested depends on the host.
+    """
     if may_be_newer or isinstance(error, RecursionError) or isinstance(error.__cause__, RecursionError):
         return InvalidEntry(f"{what} cannot be decoded: {error}. Install the version of raftlog that made it")
     return MalformedEntry(f"{what} cannot be decoded: {error}. Report this as a bug")

@@ -16,7 +16,10 @@ PRUNE_INTERVAL: Final = 101  # entries. It is prime, so that inserts in a repeat
 
 
 def record_first_key(cursor: Any, index: int, first_key: int) -> None:
-    """Call this in the entry's transaction. The entry's other rows have the keys that follow."""
+    """Record the key of an entry's first row. The entry's other rows have the keys that follow.
+
+    Call this in the entry's transaction.
+    """
     if index % PRUNE_INTERVAL == 0:
         cursor.execute("DELETE FROM raftlog_assignedkey WHERE entry_index < %s", [index - KEPT_ENTRIES])
     cursor.execute("INSERT INTO raftlog_assignedkey VALUES (%s, %s)", [index, first_key])

@@ -39,7 +39,10 @@ class Origin(NamedTuple):
 
 
 def record_former_cluster(cursor: Any, cluster_id: str, shared_index: int, index: int, log_time: int) -> None:
-    """`index` and `log_time` are those of the new cluster's first entry."""
+    """Record that this cluster continues the log of the cluster `cluster_id` after `shared_index`.
+
+    `index` and `log_time` are those of the new cluster's first entry. `cluster_id` is "" for an adopted database.
+    """
     sql = "INSERT INTO raftlog_formercluster VALUES (%s, %s, %s, %s) ON CONFLICT DO NOTHING"
     cursor.execute(sql, [cluster_id, shared_index, index, log_time])
 

@@ -40,13 +40,19 @@ class Positions:
         return index + next((era.shift for era in reversed(self._eras) if era.first_index <= index), 0)
 
     def index_of(self, position: int) -> int | None:
-        """Return None if the position belongs to another history. The index may be beyond the end of the log."""
+        """Return the log index of a position, or None if the position belongs to another history.
+
+        The index may be beyond the end of the log.
+        """
         indexes = (position - era.shift for era in self._eras)
         return next((index for index in indexes if self.of_index(index) == position), None)
 
 
 def read_positions(connection: Any, cluster_id: str) -> Positions:
-    """`cluster_id` is the ID of the database's cluster."""
+    """Return the converter between log indexes and readers' positions for this database.
+
+    `cluster_id` is the ID of the database's cluster.
+    """
     with connection.cursor() as cursor:
         cursor.execute(
             "SELECT cluster_id, shared_index, replaced_at - replaced_index FROM raftlog_formercluster "

@@ -44,12 +44,18 @@ class Rejections(NamedTuple):
     first_keys: Mapping[int, int] = {}  # of that range (assigned_keys.py). Only the log's viewers read them
 
     def covers(self, index: int, *, has_calls: bool) -> bool:
-        """Whether an entry of that range has taken effect unless the entry is in `reasons`."""
+        """Return whether a rejection of entry `index` would be on record.
+
+        If so, an entry of the range that was read has taken effect unless it is in `reasons`.
+        """
         return index <= self.applied_index and (has_calls or index >= self.applied_index - KEPT_ENTRIES)
 
 
 def record_if_rejected(cursor: Any, index: int, payload: bytes, result: Result) -> None:
-    """Call this with the result of each write set, in the write set's transaction."""
+    """Record why a write set took no effect, or do nothing if it did.
+
+    Call this with the result of each write set, in the write set's transaction.
+    """
     if result.status == APPLIED and result.at == index:
         return
     outline = decode_outline(payload)
@@ -60,7 +66,10 @@ def record_if_rejected(cursor: Any, index: int, payload: bytes, result: Result) 
 
 
 def _reason(index: int, result: Result) -> str:
-    """The database's message is left out, because it may quote a value and may differ between hosts."""
+    """Return the reason to store for a rejected entry.
+
+    The database's message is left out, because it may quote a value and may differ between hosts.
+    """
     if result.status == REFUSED:
         return SESSION_REFUSED
     if result.at != index:

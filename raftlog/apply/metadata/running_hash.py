@@ -41,7 +41,7 @@ def essence(kind: int, status: int, result: bytes) -> bytes:
 
 
 def extend(value: bytes, index: int, status: int, essence: bytes, differences: bytes) -> bytes:
-    """The running hash after an entry, from the hash before that entry."""
+    """Return the running hash after an entry, given the hash before that entry."""
     return blake2b(_encode((value, index, status, essence, differences)), digest_size=HASH_BYTES).digest()
 
 
@@ -82,7 +82,7 @@ class HashHistory:
                 self.first_index = self._links[0].index
 
     def value_at(self, index: int) -> bytes | None:
-        """Return None if the index is too old or has not been applied yet."""
+        """Return the running hash at `index`, or None if the index is too old or has not been applied yet."""
         link = self._link_at(index)
         return None if link is None else link.value
 
@@ -95,7 +95,7 @@ class HashHistory:
         return {} if link is None or link.index != index else decode_differences(link.differences)
 
     def has_failed_at(self, index: int) -> bool:
-        """Whether entry `index` failed here. False: the entry was applied, or is not remembered."""
+        """Return whether entry `index` failed here. False means that it was applied, or is not remembered."""
         link = self._link_at(index)
         return link is not None and link.index == index and link.has_failed
 
@@ -116,7 +116,7 @@ def first_difference(
 ) -> tuple[int, bool]:
     """Find the first index at which two histories differ, given that they differ at `differing`.
 
-    Returns the index and whether that index is exact. An inexact index is the oldest that both nodes retain.
+    Return the index and whether that index is exact. An inexact index is the oldest that both nodes retain.
 
     A binary search works because each value depends on all earlier ones, so histories never converge again. `ours` and
     `theirs` return None for an index that the node no longer retains, and the search continues after that index.

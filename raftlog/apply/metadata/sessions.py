@@ -45,7 +45,7 @@ SESSION_TABLES: Final = (
 
 
 class Result(NamedTuple):
-    """How an entry ended. `at`: the index of the entry that had the effect."""
+    """How an entry ended. `at` is the index of the entry that had the effect."""
 
     status: int
     at: int
@@ -53,7 +53,7 @@ class Result(NamedTuple):
 
 
 class Session(msgspec.Struct, array_like=True):
-    """A process that proposes. Changes: Sessions._store()."""
+    """The client session of a process that proposes entries. Changes are saved with Sessions._store()."""
 
     opened_index: int
     last_log_time: int  # of the session's newest entry; the session expires by this time
@@ -144,7 +144,7 @@ class Sessions:
         return Result(APPLIED, known.opened_index if known else index, NONE_RESULT)
 
     def set_time_back(self, log_time: int, by: int) -> None:
-        """Log time was set back by `by`, to `log_time`. The sessions keep their age."""
+        """Adjust the sessions so that they keep their age after log time was set back by `by`, to `log_time`."""
         self._checkpoint()
         sql = "UPDATE raftlog_clientsession SET last_log_time = last_log_time - %s WHERE last_log_time > %s"
         self._cursor.execute(sql, [by, log_time])
@@ -170,7 +170,11 @@ class Sessions:
         return Outcome(key, *result) if result else None
 
     def outcome_after_snapshot(self, key: bytes) -> Outcome | None:
-        """Like outcome(), but UNKNOWN if the session is gone, because a refusal would imply that nothing was done."""
+        """Return a proposal's outcome after a snapshot was installed.
+
+        Unlike outcome(), this gives UNKNOWN if the session is gone, because a refusal would imply that nothing was
+        done.
+        """
         if any(key[16:]) and self.find(key[:16]) is None:
             return Outcome(key, UNKNOWN, 0, refused("its client session ended while this node was behind").result)
         return self.outcome(key)
@@ -179,7 +183,7 @@ class Sessions:
         return int(self._rows("SELECT count(*) FROM raftlog_clientsession")[0][0])
 
     def count_results(self, session_id: bytes, session: Session, first: int) -> int:
-        """How many results the session has from the sequence `first` on."""
+        """Return how many results the session has from the sequence number `first` on."""
         sql = "SELECT count(*) FROM raftlog_sessionresult WHERE session = %s AND sequence >= %s"
         return int(self._rows(sql, session_id, first)[0][0]) + sum(known >= first for known in session.results)
 
@@ -242,7 +246,10 @@ def read_sessions(connection: Any, applied: Applied | None = None) -> Iterator[S
 
 
 def refused(text: str, name: str = REFUSED_OTHERWISE) -> Result:
-    """The proposing process adds the remedy to `text`: see client/refusals.py."""
+    """Return the result of a refused proposal.
+
+    The proposing process adds the remedy to `text`: see client/refusals.py.
+    """
     return Result(REFUSED, 0, msgspec.msgpack.encode((name, text)))
 
 
@@ -260,13 +267,19 @@ def name_this_program(name: str) -> None:
 
 
 def this_program() -> str:
-    """For example "manage.py runserver (process 4711) on web-1". Other arguments may be secrets."""
+    """Describe this process, for example as "manage.py runserver (process 4711) on web-1".
+
+    Other arguments are left out, because they may be secrets.
+    """
     return _describe_program((_program_name,) if _program_name else tuple(sys.argv[:3]), os.getpid(), apps.apps_ready)
 
 
 @lru_cache(maxsize=1)
 def _describe_program(arguments: tuple[str, ...], pid: int, knows_commands: bool) -> str:
-    """This is cached, because every transaction and every applied batch names its program when it takes a lock."""
+    """Build the text for this_program().
+
+    This is cached, because every transaction and every applied batch names its program when it takes a lock.
+    """
     path = Path(arguments[0] if arguments else "")
     words = [path.parent.name if path.name == "__main__.py" else path.name or "python"]
     if knows_commands and (command := "".join(arguments[1:2])) in get_commands():
@@ -276,5 +289,5 @@ def _describe_program(arguments: tuple[str, ...], pid: int, knows_commands: bool
 
 
 def program_of(body: bytes) -> str:
-    """The program that an entry names, as text that every database can store."""
+    """Return the program that an entry names, as text that every database can store."""
     return bytes(body[:MAX_PROGRAM_BYTES]).decode(errors="replace").replace("\0", "")

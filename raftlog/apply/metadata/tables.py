@@ -221,12 +221,12 @@ def _check_version(alias: str, cursor: Any) -> None:
 
 
 def has_tables(connection: BaseDatabaseWrapper) -> bool:
-    """Whether a node has created raftlog's tables in this database."""
+    """Return whether a node has created raftlog's tables in this database."""
     return has_table(connection, "raftlog_clientsession")
 
 
 def read_diverged(connection: BaseDatabaseWrapper) -> str:
-    """How this database differs from the majority's; "": no difference is known."""
+    """Return how this database differs from the majority's, or "" if no difference is known."""
     with connection.cursor() as cursor:
         cursor.execute("SELECT diverged FROM raftlog_appliedindex WHERE id = 1")
         return str(cursor.fetchone()[0])

@@ -117,7 +117,10 @@ class KeptTable:
         return self._with(sorted({*differing, *named}))
 
     def computed(self, columns: list[int] | None) -> Altered:
-        """Like altered(), without a dry run: each host may have other values in `columns`, or anywhere if None."""
+        """Return the part of the entry that describes this table, like altered() but without a dry run.
+
+        Each host may have other values in `columns`, or in any column if that is None.
+        """
         assert self._table_schema is not None
         if self.size <= SMALL or columns is None or not self._table_schema.unique.isdisjoint(columns):
             return self.whole()
@@ -137,7 +140,7 @@ class KeptTable:
         return Altered(self.name, self.sum, constants, columns, rows)
 
     def whole(self) -> Altered:
-        """Like altered(), but always with all rows."""
+        """Return the part of the entry that describes this table, with all of its rows."""
         return Altered(self.name, self.sum, [], [], list(self.images()), True)
 
     def _differing(self, table_schema: TableSchema, dry_run: Iterable[Image]) -> list[int] | None:
@@ -154,7 +157,7 @@ class KeptTable:
 
 
 def adopt(rows: Rows, altered: Altered) -> bytes:
-    """Give a table the origin's rows. Returns its new fingerprint, which differs from the entry's on failure."""
+    """Give a table the origin's rows. Return its new fingerprint, which differs from the entry's on failure."""
     table_schema = rows.table_schema_of(altered.table)
     if table_schema is None:
         return EMPTY

@@ -86,7 +86,10 @@ class BaseApplier(ABC):
         self.versions.make_tables(adopt_existing_tables)
 
     def _first_versions(self, table: TableSchema) -> TableVersions:
-        """A large table is unhashed as of the first entry, so that the site need not wait until it has been read."""
+        """Return the initial versions of an existing table, with its fingerprint if the table is small.
+
+        A large table is unhashed as of the first entry, so that the site need not wait until it has been read.
+        """
         if self.rows.is_small(table):
             return NO_VERSIONS._replace(fingerprint=sum_of(self.rows.images(table)))
         return NO_VERSIONS._replace(unhashed=1)
@@ -117,7 +120,10 @@ class BaseApplier(ABC):
         return report
 
     def _run(self, entry: BaseEntry, write_set: WriteSet, admit_group: AdmitGroup | None) -> ApplyResult:
-        """An unexpected exception is a result only if the entry is demonstrably at fault (rule: malformed entries)."""
+        """Run an entry and return its apply result.
+
+        An unexpected exception is a result only if the entry is demonstrably at fault (rule: malformed entries).
+        """
         if write_set.group is not None and admit_group is not None:
             admit_group(write_set.group)
         try:

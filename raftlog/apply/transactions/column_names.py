@@ -19,7 +19,7 @@ COLUMN_NAMES_TABLE: Final = (
 
 
 def column_names_of(table_schemas: Iterable[TableSchema | None]) -> list[ColumnNames]:
-    """None stands for a table that has been dropped, and is left out."""
+    """Return the column names of each table schema. None stands for a dropped table, and is left out."""
     return [ColumnNames(each.digest, each.columns, each.key) for each in table_schemas if each is not None]
 
 

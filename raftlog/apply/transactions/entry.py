@@ -19,7 +19,10 @@ class BaseEntry(ABC):
 
     @abstractmethod
     def finish(self) -> tuple[bytes, list[Group]]:
-        """End the entry's versions. Returns its running_hash.encode_differences(), and its changes for the feed."""
+        """Finish the entry's versions, and return its checksum differences and its changes for the feed.
+
+        The differences come from running_hash.encode_differences().
+        """
 
     @abstractmethod
     def other_result(self) -> Unexplained | None:

@@ -144,7 +144,7 @@ class FragmentStore:
     """The table `raftlog_fragments`, inside the transaction of an applier's cursor."""
 
     def __init__(self, cursor: Any, schema_prefix: str, placeholder: str, **read_options: Any) -> None:
-        """`read_options` are passed to cursor.execute() when it reads the data of fragments."""
+        # `read_options` are passed to cursor.execute() when it reads the data of fragments.
         self._cursor = cursor
         self._table = f"{schema_prefix}raftlog_fragments"
         self._placeholder = placeholder

@@ -27,7 +27,10 @@ class ApplyStatus(enum.IntEnum):
 
 
 class ApplyResult(NamedTuple):
-    """`reason` is a message that names the table and key. `first_key` is the first key that the entry assigned."""
+    """The result of applying one entry.
+
+    `reason` is a message that names the table and key. `first_key` is the first key that the entry assigned.
+    """
 
     kind: ApplyStatus
     reason: str = ""

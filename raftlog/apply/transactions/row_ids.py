@@ -19,12 +19,15 @@ _decode_set = msgspec.msgpack.Decoder(set[int]).decode
 
 
 def ids_of(keys: Iterable[Key]) -> set[int]:
-    """Keys that differ only in a final integer get adjacent IDs, so consecutive new rows touch few pages."""
+    """Return the version IDs of these keys.
+
+    Keys that differ only in a final integer get adjacent IDs, so consecutive new rows touch few pages.
+    """
     return {offset(id_at_zero(key[:-1]), key[-1]) if key and type(key[-1]) is int else _hash(key) for key in keys}
 
 
 def id_at_zero(start: Key) -> int:
-    """For keys that consist of `start` followed by an integer, return the ID for 0."""
+    """Return the ID of the key that consists of `start` followed by the integer 0."""
     return _hash((*start, 0)) if start else 0
 
 
@@ -42,7 +45,10 @@ def encode_set(keys: Iterable[Key]) -> Key:
 
 
 def is_encoded_set(key: Key) -> bool:
-    """No row has such a key: a primary key that could contain NULL is replaced by the rowid."""
+    """Return whether `key` came from encode_set().
+
+    No row has such a key: a primary key that could contain NULL is replaced by the rowid.
+    """
     return len(key) == 2 and key[0] is None and type(key[1]) is bytes
 
 

@@ -34,7 +34,10 @@ class Spool:
         return self._file.read(record[1])
 
     def append(self, record: bytes) -> None:
-        """Raises OperationalError if the file cannot be written, in which case nothing has changed."""
+        """Add a record at the end.
+
+        Raises OperationalError if the file cannot be written, in which case nothing has changed.
+        """
         self._records.append(record if self.size + len(record) <= IN_MEMORY else self._write(record))
         self.size += len(record)
 

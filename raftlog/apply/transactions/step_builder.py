@@ -107,7 +107,10 @@ class StepBuilder:
         return column_names_of(self._table_schemas[number] for number in self._numbers)
 
     def _end_part(self) -> None:
-        """A row that changes again in a later part gets the hash of the image that this part has written."""
+        """Encode the steps so far as one part, and begin the next part.
+
+        A row that changes again in a later part gets the hash of the image that this part has written.
+        """
         self.parts.append(encode_part(self.steps))
         self.steps, self._size = [], 0
         self._mergeable.clear()

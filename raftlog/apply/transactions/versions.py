@@ -45,11 +45,14 @@ class TableVersions(NamedTuple):
 
     @property
     def unhashed_since(self) -> int:
-        """Remainder.since. The value covers schema changes, because one may give this name to another table."""
+        """The `since` of this table's Remainder: the index from which the table counts as unhashed, or 0.
+
+        It covers schema changes, because one may give this name to another table.
+        """
         return self.unhashed and max(self.unhashed, self.schema_changed)
 
     def remainder(self, total: bytes) -> Remainder:
-        """Return what the fingerprint lacks, given the sum of the table's rows."""
+        """Return the difference between `total`, the sum of the table's rows, and the table's fingerprint."""
         return Remainder(self.unhashed_since, add(total, -int.from_bytes(self.fingerprint, "big")))
 
 

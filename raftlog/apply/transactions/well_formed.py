@@ -90,7 +90,7 @@ def _is_origin(origin: Origin) -> bool:
 
 
 def _is_group(group: CallGroup) -> bool:
-    """Whether each call has a header and a status, and is listed once."""
+    """Return whether each call has a header and a status, and is listed once."""
     keys = {call.header[KEY] for call in group.calls}
     return len(keys) == len(group.calls) and all(
         len(call.header) == HEADER_BYTES and call.header[0] == COMMAND and call.status in (APPLIED, FAILED, SKIPPED)

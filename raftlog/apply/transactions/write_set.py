@@ -391,7 +391,7 @@ class CallRecord(msgspec.Struct, array_like=True, frozen=True):
 
     @property
     def is_scheduled(self) -> bool:
-        """Whether no client session has proposed the call."""
+        """Whether this is a scheduled call, which no client session has proposed."""
         return is_scheduled(self.header)
 
 
@@ -510,7 +510,10 @@ def encode_write_set(write_set: WriteSet) -> bytes:
 
 
 def decode_write_set(body: bytes | memoryview) -> WriteSet:
-    """Raises MalformedEntry, or InvalidEntry if a newer release may have made the entry (rule: malformed entries)."""
+    """Decode the body of a transaction's entry.
+
+    Raises MalformedEntry, or InvalidEntry if a newer release may have made the entry (rule: malformed entries).
+    """
     try:
         write_set = _write_set_decoder.decode(body)
         if write_set.format != FORMAT:
