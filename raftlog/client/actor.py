@@ -25,7 +25,7 @@ class LazyActor(Protocol):
     """The actor of a request, whose user is only looked up if the request writes."""
 
     def needs_user(self) -> bool:
-        """Whether get() would lack a user that load_user() may find."""
+        """Return whether get() would lack a user that load_user() may find."""
 
     def load_user(self) -> None:
         """Look up the user, which may query any database."""
@@ -44,13 +44,16 @@ def current_actor() -> Actor | None:
 
 
 def needs_user() -> bool:
-    """Whether load_user() has something to do."""
+    """Return whether the current actor has a user that load_user() has yet to look up."""
     found = _current.get()
     return found is not None and not isinstance(found, Actor) and found.needs_user()
 
 
 def load_user() -> None:
-    """Call this before a write, where the application could run a query itself. In an event loop this does nothing."""
+    """Look up the current actor's user, if that is still needed. In an event loop this does nothing.
+
+    Call this before a write, where the application could run a query itself.
+    """
     found = _current.get()
     if found is not None and not isinstance(found, Actor) and found.needs_user() and not _is_in_event_loop():
         found.load_user()
@@ -65,7 +68,7 @@ def _is_in_event_loop() -> bool:
 
 
 def activate(new: Actor | None) -> None:
-    """Call this in a new contextvars.Context, so that nothing has to be restored."""
+    """Set the current actor. Call this in a new contextvars.Context, so that nothing has to be restored."""
     _current.set(new)
 
 

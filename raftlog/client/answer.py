@@ -24,7 +24,7 @@ class PendingAnswer[Result]:
         return self.result
 
     async def wait_async(self, timeout: float) -> Result | None:
-        """Asynchronous version of wait()."""
+        """Wait asynchronously for the result and return it, or return None after `timeout` seconds."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout):
                 await asyncio.wrap_future(self._is_set)

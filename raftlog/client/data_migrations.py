@@ -36,7 +36,10 @@ running: ContextVar[DataMigration | None] = ContextVar("raftlog_data_migration",
 
 
 def track_data_migrations(*, using: str, plan: list[tuple[Migration, bool]] | None = None, **kwargs: Any) -> None:
-    """Receiver of pre_migrate. The plan contains the same objects that `migrate` is about to run."""
+    """Wrap the data migrations of the plan that `migrate` is about to run, so that they are tracked.
+
+    This receives pre_migrate, whose plan contains the same objects that `migrate` runs.
+    """
     for migration, _ in plan or ():
         call_before(migration, partial(_track, migration, using))  # by then, other receivers have added operations
 
@@ -61,7 +64,10 @@ def _track(migration: Migration, alias: str) -> None:
 
 
 def _tracked(operation: Operation, migration: Migration, alias: str) -> Operation:
-    """Change only a copy, because the operation belongs to the migration's class."""
+    """Return the operation, wrapped for tracking if it is or contains a data migration.
+
+    Only a copy is changed, because the operation belongs to the migration's class.
+    """
     if isinstance(operation, SeparateDatabaseAndState):
         operation = copy.copy(operation)
         operation.database_operations = [_tracked(each, migration, alias) for each in operation.database_operations]
@@ -84,7 +90,10 @@ def _run_or_name_hint(
     editor: BaseDatabaseSchemaEditor,
     *states: Any,
 ) -> None:
-    """On the wrong database, a table is missing or the SQL is of another dialect. The error says only that."""
+    """Run a RunPython or RunSQL operation, and add advice about router hints to its database error.
+
+    On the wrong database, a table is missing or the SQL is of another dialect, and the error itself says only that.
+    """
     try:
         method(app_label, editor, *states)
     except (OperationalError, ProgrammingError) as error:

@@ -127,7 +127,7 @@ def to_retry() -> Effects | None:
 
 
 def restart_if_conflicted() -> None:
-    """Called before a write. Raises Restart if to_retry() finds any work."""
+    """Raise Restart if the current work, or an enclosing one, must be retried. Call this before a write."""
     if (effects := to_retry()) is not None:
         raise Restart(effects)
 

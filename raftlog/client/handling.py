@@ -29,7 +29,10 @@ class Retry(enum.Enum):
 
 
 class Handling(NamedTuple):
-    """A `status` of 503 becomes 500 if a request whose method is not idempotent may have changed something."""
+    """The HTTP status and the retry rule for one kind of exception.
+
+    A `status` of 503 becomes 500 if a request whose method is not idempotent may have changed something.
+    """
 
     status: int
     retry: Retry

@@ -38,7 +38,10 @@ class _Request:
         return self._name
 
     def note_urlconf(self) -> None:
-        """A middleware may choose another URLconf, which only the request's own thread can see."""
+        """Record the URLconf that the request now uses.
+
+        A middleware may choose another URLconf, which only the request's own thread can see.
+        """
         if (urlconf := get_urlconf()) != self._urlconf:
             self._urlconf, self._name = urlconf, ""
 

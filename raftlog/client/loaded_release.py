@@ -93,7 +93,7 @@ def _report_once(**_: Any) -> None:
 
 
 def _report() -> bool:
-    """Write the marker, unless it names a process that was loaded later. Returns whether the node has created it."""
+    """Write the marker, unless it names a process that was loaded later. Return whether the node has created it."""
     with suppress(OSError, ImproperlyConfigured):
         descriptor = os.open(current_settings().data_dir / WEB_RELEASE, os.O_RDWR | os.O_NOFOLLOW)
         with open(descriptor, "r+b") as file:

@@ -77,7 +77,7 @@ class NodeLog:
 
     @property
     def timeout(self) -> float:
-        """The seconds that a read or a commit waits for the cluster, which include a restart for a release."""
+        """The seconds that a read or a commit waits for the cluster, including any restart for a release."""
         return effects.timeout(self._timeout + seconds_held())
 
     @timeout.setter
@@ -257,13 +257,13 @@ def log_for(alias: str) -> TransactionLog:
 
 
 def use_log(alias: str, log: TransactionLog) -> None:
-    """From now on, new connections of `alias` send their transactions to `log`."""
+    """Make new connections of `alias` send their transactions to `log`."""
     _logs[alias] = log
 
 
 @contextmanager
 def log_replaced(alias: str, log: TransactionLog) -> Iterator[None]:
-    """For tests: temporarily make new connections of `alias` use `log`."""
+    """Make new connections of `alias` use `log` within the block, for tests."""
     before = _logs.get(alias)
     _logs[alias] = log
     try:

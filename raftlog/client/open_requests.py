@@ -77,7 +77,7 @@ of_this_process: Final = OpenRequests()
 
 
 def collect_open_requests(data_dir: Path) -> list[OpenRequest]:
-    """Ask all processes of this host, which takes over a second. Returns the oldest request first. Raises OSError."""
+    """Ask all processes of this host, which takes over a second. Return the oldest request first. Raises OSError."""
     path = data_dir / OPEN_REQUESTS
     path.unlink(missing_ok=True)
     with open(os.open(path, os.O_RDONLY | os.O_CREAT | os.O_EXCL, 0o600), "rb") as file:

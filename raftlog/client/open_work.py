@@ -45,7 +45,10 @@ class OpenWork:
         self.is_shown = True
 
     def end(self) -> None:
-        """Closing the file is not enough if the work has forked, because the child shares the lock."""
+        """Release the lock and close its file.
+
+        Closing the file is not enough if the work has forked, because the child shares the lock.
+        """
         if self.is_shown and self._pid == os.getpid():
             self.is_shown = False
             fcntl.flock(self._descriptor, fcntl.LOCK_UN)
@@ -54,7 +57,7 @@ class OpenWork:
 
 @functools.cache
 def own_data_dir() -> Path:
-    """Raises ImproperlyConfigured."""
+    """Return the absolute path of this host's data directory. Raises ImproperlyConfigured."""
     return current_settings().data_dir.absolute()
 
 

@@ -35,7 +35,7 @@ forks.in_child(_rounds_of.cache_clear)
 
 @forks.using_node
 def confirm_primary(timeout: float) -> int:
-    """See TransactionLog.confirm_primary()."""
+    """Return the confirmed epoch of PostgreSQL's primary, or 0. See TransactionLog.confirm_primary()."""
     try:
         rounds = current_rounds()
     except ReadNotConfirmed:  # this process cannot have a node, which the caller's read index reports
@@ -50,7 +50,7 @@ def confirm_primary(timeout: float) -> int:
 
 
 def try_to_confirm_primary(timeout: float) -> int:
-    """Like confirm_primary(), but return 0 on failure. The caller is already using the node."""
+    """Return the primary's epoch as confirm_primary() does, or 0 on failure. The caller is already using the node."""
     try:
         return _rounds_of(cast(Hashable, current_rounds().proposer)).wait(timeout).epoch
     except ReadNotConfirmed:

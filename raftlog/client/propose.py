@@ -86,7 +86,10 @@ class _Process:
             return self.session
 
     def check_test_isolation(self) -> None:
-        """A session may be older than the tests, for example because of a query in AppConfig.ready()."""
+        """Refuse to use this host's real node in a test process.
+
+        A session may be older than the tests, for example because of a query in AppConfig.ready().
+        """
         if self.factory is not None and self.factory is self.real_factory and is_testing():
             refuse_node()
 
@@ -139,7 +142,7 @@ def set_proposer_factory(factory: Callable[[], Proposer] | None, *, is_real: boo
 
 @contextlib.contextmanager
 def proposing_to(proposer: Proposer, inline: InlineProposer | None = None) -> Iterator[None]:
-    """For tests: propose to `proposer` in a new session.
+    """Send the block's proposals to `proposer` in a new session, for tests.
 
     Also pass `proposer` as `inline` if it applies entries inline.
     """
@@ -154,7 +157,7 @@ def proposing_to(proposer: Proposer, inline: InlineProposer | None = None) -> It
 
 
 def inline_proposer() -> InlineProposer | None:
-    """For tests: return the proposer that applies entries inline, if any."""
+    """Return the test proposer that applies entries inline, if there is one."""
     return _process.inline
 
 
@@ -256,7 +259,7 @@ class EntryProposal:
         return outcome
 
     async def propose_async(self) -> Outcome:
-        """Asynchronous version of propose(). Cancelling the task leaves the entry in doubt."""
+        """Propose the entry and await its outcome, like propose(). Cancelling the task leaves the entry in doubt."""
         for _ in range(2):
             pending = await _without_blocking(self._submit)
             try:
@@ -276,7 +279,7 @@ class EntryProposal:
         return self._repeated(proposal_id, self._repeat(proposal_id).wait(self._remaining() + ANSWER_GRACE))
 
     async def propose_again_async(self, proposal_id: str) -> Outcome:
-        """Asynchronous version of propose_again()."""
+        """Propose the entry with the ID of an earlier attempt and await its outcome, like propose_again()."""
         answer = await _without_blocking(self._repeat, proposal_id)
         return self._repeated(proposal_id, await answer.wait_async(self._remaining() + ANSWER_GRACE))
 
@@ -286,7 +289,7 @@ class EntryProposal:
         return outcome.status in (UNKNOWN, NOT_PROPOSED) and was_held_within(clock.monotonic() - began_at)
 
     def renew(self, outcome: Outcome) -> str:
-        """Start the timeout again. Returns the ID for propose_again(), or "" if nothing has been proposed."""
+        """Start the timeout again. Return the ID for propose_again(), or "" if nothing has been proposed."""
         self._deadline = clock.monotonic() + self._timeout
         return format_proposal_id(outcome.key) if outcome.status == UNKNOWN else ""
 

@@ -65,7 +65,7 @@ class Rounds[Answer](ABC):
         return request
 
     def wait(self, timeout: float, on_slow: Callable[[], None] | None = None) -> Answer:
-        """Like ask(), but wait for the answer. Raises ReadNotConfirmed.
+        """Ask for a confirmation, and wait for the answer. Raises ReadNotConfirmed.
 
         `on_slow` is called if the answer takes long, and may end the wait by raising an exception.
         """
@@ -77,15 +77,16 @@ class Rounds[Answer](ABC):
             return _result(request.wait(deadline - clock.monotonic()), timeout)
 
     def _time_until_slow(self) -> float:
-        """Count from when the request in flight was sent, because no later one can be answered before it.
+        """Return the seconds after which the wait for an answer counts as slow.
 
+        The time runs from when the request in flight was sent, because no later one can be answered before it.
         Otherwise each query of a page would wait for SLOW_READ behind the same entry.
         """
         in_flight = self._in_flight
         return SLOW_READ if in_flight is None else in_flight.as_of + SLOW_READ - clock.monotonic()
 
     async def wait_async(self, timeout: float) -> Answer:
-        """Asynchronous version of wait()."""
+        """Ask for a confirmation, and await the answer. Raises ReadNotConfirmed."""
         request, is_to_send = self._join(timeout)
         if is_to_send:  # in a thread: sending may have to connect, which takes seconds if the node hangs
             asyncio.get_running_loop().run_in_executor(None, self._send, request)
@@ -129,7 +130,7 @@ class Rounds[Answer](ABC):
         """Return what the callers get for the proposer's reply to the request that was sent at `as_of`."""
 
     def _answered(self, request: _Request[Answer], number: int, reason: str) -> None:
-        """The proposer's callback."""
+        """Deliver the proposer's reply to the callers, and send the next request. This is the proposer's callback."""
         self._send(self._end(request, self._answer_from(number, reason, request.as_of)))
 
     def _end(self, request: _Request[Answer], answer: Answer | Exception) -> _Request[Answer] | None:
@@ -203,7 +204,10 @@ class ReadRounds(Rounds[Confirmed]):
         self.proposer.read(timeout, done)
 
     def _answer_from(self, index: int, reason: str, as_of: float) -> Confirmed | Exception:
-        """Also remember the answer. If `index` is 0, nothing was confirmed and `reason` says why."""
+        """Return and remember the confirmation of `index`.
+
+        If `index` is 0, nothing was confirmed, so return an error with `reason` instead.
+        """
         if not index:
             return not_confirmed(reason)
         confirmed = Confirmed(index, as_of)
@@ -259,7 +263,7 @@ def current_rounds() -> ReadRounds:
 
 
 def read_lease() -> ReadLease | None:
-    """See TransactionLog.read_lease()."""
+    """Return this host's read lease if it holds one now. See TransactionLog.read_lease()."""
     try:
         rounds = current_rounds()
     except ReadNotConfirmed:  # confirm() reports the error

@@ -89,7 +89,10 @@ def see(alias: str, index: int, deadline: float, what: str) -> None:
 
 
 def _fetch_open_results(alias: str) -> None:
-    """An unfinished query would keep this thread's connection on an old snapshot."""
+    """Fetch the rest of the results that are open on this thread's connection.
+
+    An unfinished query would keep this thread's connection on an old snapshot.
+    """
     port_of(connections[alias]).fetch_open_results()
 
 
@@ -151,7 +154,10 @@ class Barrier(contextlib.ContextDecorator):
             raise rounds.too_stale(self._seconds, error) from error
 
     async def _wait_async(self) -> None:
-        """Like _wait(), but without blocking the thread that all synchronous code shares while the leader answers."""
+        """Wait until reads have the guarantee, like _wait().
+
+        While the leader answers, this does not block the thread that all synchronous code shares.
+        """
         if self._seconds == math.inf:
             return
         alias = current_settings().database

@@ -24,7 +24,7 @@ def refusal_of(outcome: Outcome) -> tuple[str, str]:
 
 
 def proposal_failure(outcome: Outcome) -> Exception:
-    """The exception for an outcome REFUSED or NOT_PROPOSED."""
+    """Return the exception for an outcome whose status is REFUSED or NOT_PROPOSED."""
     name, text = refusal_of(outcome)
     if outcome.status == REFUSED:
         advice = "Check the database for an earlier attempt before you retry"

@@ -39,7 +39,7 @@ def retry_error(reason: str) -> TransactionConflict:
 
 
 def always_rejected(apply_result: ApplyResult) -> NotReplicable:
-    """SQLite: return the exception for an entry that was rejected although no other transaction had interfered."""
+    """Return the exception for an entry that was rejected on SQLite although no other transaction had interfered."""
     return NotReplicable(
         f"the transaction's row changes cannot be applied in the order in which SQLite reported them "
         f"({apply_result.reason}); nothing was changed. If a foreign key action or its trigger writes to the parent's "
@@ -48,7 +48,7 @@ def always_rejected(apply_result: ApplyResult) -> NotReplicable:
 
 
 def rejected_only_here(apply_result: ApplyResult, proposal_id: str = "") -> TransactionOutcomeUnknown:
-    """PostgreSQL: return the exception for a rejection that is not in REJECTED_EVERYWHERE."""
+    """Return the exception for a rejection that is not in REJECTED_EVERYWHERE (PostgreSQL only)."""
     return TransactionOutcomeUnknown(
         f"the primary has probably committed the transaction, but this host could not apply it: {apply_result.reason}. "
         "Don't repeat it; run `manage.py raft status`",

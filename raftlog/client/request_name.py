@@ -22,19 +22,22 @@ MAX_ROUTE: Final = 100  # characters
 
 
 def name_of(request: HttpRequest) -> str:
-    """For example "GET /accounts/reset/<uidb64>/<token>/"."""
+    """Return the request's method and URL pattern, for example "GET /accounts/reset/<uidb64>/<token>/"."""
     return request_name(request.method or "", request.path_info, getattr(request, "urlconf", None))
 
 
 def request_name(method: str, path_info: str, urlconf: Any = None) -> str:
-    """Like name_of(), for a path without the script prefix. `urlconf` replaces ROOT_URLCONF."""
+    """Return the method and the URL pattern for a path without the script prefix. `urlconf` replaces ROOT_URLCONF."""
     route = _find_route(_loaded_patterns(urlconf), path_info.removeprefix("/"))
     method = quote(method[:MAX_METHOD], errors="replace")  # keeps control characters out of the logs
     return f"{method} {NO_PATTERN}" if route is None else f"{method} /{route[:MAX_ROUTE]}"
 
 
 def _loaded_patterns(urlconf: Any) -> Iterable[Any]:
-    """Return no patterns until Django has loaded them, because the caller may be a query that runs during loading."""
+    """Return the URL patterns, or none if Django has not loaded them yet.
+
+    The caller may be a query that runs while they are being loaded.
+    """
     urlconf = urlconf or getattr(settings, "ROOT_URLCONF", None)
     return loaded_patterns(get_resolver(urlconf)) if urlconf else ()
 

@@ -96,7 +96,7 @@ def run_with_retries[Result](work: Callable[[], Result]) -> Result:
 
 
 async def arun_with_retries[Result](work: Callable[[], Awaitable[Result]]) -> Result:
-    """Like run_with_retries(), for a coroutine function."""
+    """Await `work`, and retry it after a conflict as run_with_retries() does."""
     history = AttemptHistory()
     attempt = 1
     while True:
@@ -167,7 +167,7 @@ def writes_watched(work: Effects) -> Iterator[None]:
 
 @asynccontextmanager
 async def awrites_watched(work: Effects) -> AsyncIterator[None]:
-    """Like writes_watched(), for the thread in which sync_to_async() runs this task's queries."""
+    """Enter writes_watched() in the thread in which sync_to_async() runs this task's queries."""
     stack = ExitStack()
     try:
         await sync_to_async(stack.enter_context)(writes_watched(work))

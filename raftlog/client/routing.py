@@ -27,7 +27,10 @@ class GuardsModule(Protocol):
         """Surround a command's function, which runs in a transaction on `alias`."""
 
     def defer_past_request(self, function: Callable[[], None]) -> bool:
-        """If the part has opened a transaction around the caller, call the function after that, and return True."""
+        """Defer `function` until after any transaction that the part has opened around the caller.
+
+        Return True if there is such a transaction.
+        """
 
 
 PART_GUARDS: Final = ExtensionPoint[GuardsModule]("guards")

@@ -14,7 +14,10 @@ from raftlog.raft.server.ports import REFUSED
 
 
 class ServerLog(NodeLog):
-    """With one voter, this process's own session queues all calls while the node stops, so the node cannot use it."""
+    """A NodeLog with a client session of its own, for the node's threads.
+
+    With one voter, this process's own session queues all calls while the node stops, so the node cannot use it.
+    """
 
     def __init__(self, server: Any, timeout: float) -> None:
         super().__init__()
@@ -30,7 +33,7 @@ class ServerLog(NodeLog):
         return self._primary_rounds.wait(self.timeout).epoch
 
     def read_lease(self) -> None:
-        """The node's own threads do not rely on a clock."""
+        """Return no lease, because the node's own threads do not rely on a clock."""
 
     def confirm_reads(self, max_age: float) -> None:
         self._rounds.confirm(max_age, self.timeout)

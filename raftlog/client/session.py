@@ -188,7 +188,10 @@ class ClientSession:
         return True
 
     def _done(self, outcomes: list[Outcome]) -> None:
-        """The proposer's callback, which may run in any thread."""
+        """Deliver each outcome to its waiting caller, or keep it as a late answer.
+
+        This is the proposer's callback, which may run in any thread.
+        """
         with self._lock:
             for outcome in outcomes:
                 sequence = int.from_bytes(outcome.key[16:24], "big")

@@ -44,7 +44,7 @@ class TransactionLog(Protocol):
     def take_write_lock(self, user: object, timeout: float, *, is_schema_lock: bool) -> HeldWriteLock | None:
         """Take the cluster's write lock for as long as `user` exists, with all earlier rows applied on this host.
 
-        Returns None if no lock is needed, because this process has the schema lock. Do not call this while holding the
+        Return None if no lock is needed, because this process has the schema lock. Do not call this while holding the
         host's write lock.
 
         Raises DatabaseLocked after waiting `timeout` seconds for other holders, or TransactionNotProposed.
@@ -72,16 +72,16 @@ class TransactionLog(Protocol):
         """
 
     def confirm_reads_or_forward(self, can_forward: Callable[[int], bool]) -> bool:
-        """PostgreSQL: like confirm_reads(0.0), and return True. Returns False if the query should go to the primary.
+        """Wait as confirm_reads(0.0) does and return True, or return False if the query should go to the primary.
 
-        If this host is slow to catch up, `can_forward` gets a result of confirm_primary() other than 0, and decides
-        (rule: forwarded queries).
+        This is only for PostgreSQL. If this host is slow to catch up, `can_forward` gets a result of confirm_primary()
+        other than 0, and decides (rule: forwarded queries).
         """
 
     def read_index(self) -> int:
-        """Like confirm_reads(0.0), without relying on a lease.
+        """Wait as confirm_reads(0.0) does, but without relying on a lease.
 
-        Returns an index that covers all earlier commits, or 0 without other hosts.
+        Return an index that covers all earlier commits, or 0 without other hosts.
         """
 
     def confirm_primary(self) -> int:
@@ -93,13 +93,19 @@ class TransactionLog(Protocol):
         """
 
     def wait_for_own_commits(self) -> None:
-        """Before a query that may be stale, wait briefly until this host has applied this process's commits."""
+        """Wait briefly until this host has applied this process's commits, before a query that may be stale."""
 
     def has_node_died(self) -> bool:
-        """PostgreSQL: whether this host's node has ended without being asked to, and has not been started again."""
+        """Return whether this host's node has ended without being asked to, and has not been started again.
+
+        Only the PostgreSQL backend asks this.
+        """
 
     def wake_node(self) -> None:
-        """Without other hosts, wait until the node runs, if need be in this process. Raises ReadNotConfirmed."""
+        """Wait until the node runs, if need be in this process, unless there are other hosts.
+
+        Raises ReadNotConfirmed.
+        """
 
 
 class InlineLog:
@@ -127,10 +133,10 @@ class InlineLog:
         return apply_result
 
     def require_space(self, log: int, database: int) -> None:
-        """The database reports a full disk by itself."""
+        """Do nothing, because the database reports a full disk by itself."""
 
     def take_write_lock(self, user: object, timeout: float, *, is_schema_lock: bool) -> None:
-        """The host's write lock is the only one."""
+        """Do nothing, because the host's write lock is the only one."""
 
     def allocate_keys(self, key_request: KeyRequest) -> AllocatedKeys:
         raise NotImplementedError("an inline log has no leader: this call is a bug in raftlog")
@@ -146,7 +152,7 @@ class InlineLog:
         return None
 
     def confirm_reads(self, max_age: float) -> None:
-        """There is no other host."""
+        """Do nothing, because there is no other host."""
 
     def confirm_reads_or_forward(self, can_forward: Callable[[int], bool]) -> bool:
         return True
@@ -158,10 +164,10 @@ class InlineLog:
         return 0
 
     def wait_for_own_commits(self) -> None:
-        """Each commit has been applied."""
+        """Do nothing, because each commit has already been applied."""
 
     def has_node_died(self) -> bool:
         return False
 
     def wake_node(self) -> None:
-        """There is no node."""
+        """Do nothing, because there is no node."""

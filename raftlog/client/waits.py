@@ -89,7 +89,10 @@ Causes = dict[int, tuple[WaitEvent, str]]
 
 
 class ReportWaits(NodeRequest[Causes], frozen=True, tag="report_waits"):
-    """The answer has the causes of the reported waits, as far as the node knows them."""
+    """Sends a process's report to its node.
+
+    The answer has the causes of the reported waits, as far as the node knows them.
+    """
 
     report: ProcessReport
 

@@ -104,7 +104,7 @@ class HeldWriteLock:
         return answer
 
     def acquire(self, timeout: float) -> None:
-        """Raises DatabaseLocked, NotProposed."""
+        """Acquire the lock, waiting up to `timeout` seconds for other holders. Raises DatabaseLocked, NotProposed."""
         answer = self.ask(timeout)
         self.is_fresh = answer.is_fresh
         if answer.status is ClaimStatus.HELD:
@@ -235,7 +235,10 @@ class ClusterWriteLocks:
             self._stopping.clear()
 
     def _renew(self) -> None:
-        """Body of the renewer thread, which ends when no lock is held. Most locks end before their first renewal."""
+        """Renew the held locks until none is left.
+
+        This is the body of the renewer thread. Most locks end before their first renewal.
+        """
         while True:
             self._stopping.wait(RENEWED_EVERY)
             with self._lock:
