@@ -21,7 +21,10 @@ from raftlog.exceptions import InvalidArguments
 
 
 def signature_of(function: Callable[..., Any]) -> inspect.Signature:
-    """Like inspect.signature(), which raises NameError if an annotation's name is not defined yet."""
+    """Return the function's signature, with forward references for the names that are not defined yet.
+
+    A plain inspect.signature() would raise NameError for those.
+    """
     return inspect.signature(function, annotation_format=Format.FORWARDREF)
 
 

@@ -57,7 +57,7 @@ class Command[**P, R](CommandFunction):
         return cast("R", proposing.propose(self, self.arguments.by_name(args, kwargs)))
 
     async def apropose(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Asynchronous version of `propose()`. If you cancel the task, the command may still commit."""
+        """Replicate a call asynchronously, like `propose()`. If you cancel the task, the command may still commit."""
         return cast("R", await proposing.apropose(self, self.arguments.by_name(args, kwargs)))
 
     def schedule(self, /, *args: P.args, **kwargs: P.kwargs) -> None:
@@ -74,7 +74,7 @@ class Command[**P, R](CommandFunction):
         scheduling.schedule(self, self.arguments.by_name(args, kwargs))
 
     async def aschedule(self, /, *args: P.args, **kwargs: P.kwargs) -> None:
-        """Asynchronous version of `schedule()`."""
+        """Store a call for the leader to run once. This is the asynchronous version of `schedule()`."""
         await sync_to_async(self.schedule)(*args, **kwargs)
 
     def cancel(self, schedule_key: str) -> bool:
@@ -90,7 +90,7 @@ class Command[**P, R](CommandFunction):
         return scheduling.cancel(self, schedule_key)
 
     async def acancel(self, schedule_key: str) -> bool:
-        """Asynchronous version of `cancel()`."""
+        """Delete the waiting or failed call with this key. This is the asynchronous version of `cancel()`."""
         return await sync_to_async(self.cancel)(schedule_key)
 
     @overload

@@ -115,7 +115,7 @@ def _report(name: str, reason: str, what: str, error: BaseException, frames: Tra
 
 
 def _frames_from(function: Callable[..., Any], frames: TracebackType | None) -> TracebackType | None:
-    """Skip raftlog's own frames. Returns None if `function` did not raise the exception."""
+    """Skip raftlog's own frames. Return None if `function` did not raise the exception."""
     codes = {getattr(each, "__code__", None) for each in (function, inspect.unwrap(function))}
     while frames is not None and frames.tb_frame.f_code not in codes:
         frames = frames.tb_next
@@ -123,7 +123,10 @@ def _frames_from(function: Callable[..., Any], frames: TracebackType | None) -> 
 
 
 def _format_traceback(error: BaseException, frames: TracebackType | None) -> str:
-    """Chained exceptions appear without their messages, which may quote data that the function did not raise."""
+    """Return the traceback of a command's exception as text.
+
+    Chained exceptions appear without their messages, which may quote data that the function did not raise.
+    """
     lines = [*_format_frames(frames), f"{type_name(type(error))}: {message_to_store(error)}\n"]
     lines += [f"{note}\n" for note in getattr(error, "__notes__", ())]
     for member in error.exceptions if isinstance(error, BaseExceptionGroup) else ():

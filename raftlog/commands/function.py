@@ -77,7 +77,7 @@ class CommandFunction:
 
     @property
     def middleware(self) -> loading.Chain:
-        """Raises ImproperlyConfigured."""
+        """The middleware chain for this command's calls. Raises ImproperlyConfigured."""
         return loading.ACTOR_ONLY if self.is_internal else loading.configured()
 
     def parse_schedule(self) -> Cron | None:
@@ -94,7 +94,7 @@ class CommandFunction:
         return f"<Command {self.__module__}.{self.function.__qualname__}>"
 
     def __reduce__(self) -> str:
-        """Be pickled by name, like a function, so that a process pool can be given `buy.propose`."""
+        """Pickle the command by name, like a function, so that a process pool can be given `buy.propose`."""
         return self.function.__qualname__
 
     def encode(

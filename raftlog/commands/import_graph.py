@@ -29,7 +29,7 @@ def top_level(name: str) -> str:
 
 
 def find_spec(name: str) -> ModuleSpec | None:
-    """Like importlib.util.find_spec(), but without importing the module's package."""
+    """Return a module's spec, or None. Unlike importlib.util.find_spec(), this does not import its package."""
     if name in sys.modules:
         return getattr(sys.modules[name], "__spec__", None)
     parent = name.rpartition(".")[0]

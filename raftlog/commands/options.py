@@ -50,12 +50,12 @@ class CommandToPropose[**P, R]:
         return CommandToPropose(self._command, {**self._options, **options})
 
     def propose(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Like `Command.propose()`, with the options."""
+        """Replicate a call with these options, and return its result. See `Command.propose()`."""
         arguments = self._command.arguments.by_name(args, kwargs)
         return cast("R", proposing.propose(self._command, arguments, **self._keywords()))
 
     async def apropose(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Asynchronous version of `propose()`."""
+        """Replicate a call with these options. This is the asynchronous version of `propose()`."""
         arguments = self._command.arguments.by_name(args, kwargs)
         return cast("R", await proposing.apropose(self._command, arguments, **self._keywords()))
 
@@ -83,12 +83,12 @@ class CommandToSchedule[**P]:
         return CommandToSchedule(self._command, {**self._options, **options})
 
     def schedule(self, /, *args: P.args, **kwargs: P.kwargs) -> None:
-        """Like `Command.schedule()`, with the options."""
+        """Store a call with these options, for the leader to run once. See `Command.schedule()`."""
         arguments = self._command.arguments.by_name(args, kwargs)
         scheduling.schedule(self._command, arguments, self._options.get("run_after"), self._options.get("schedule_key"))
 
     async def aschedule(self, /, *args: P.args, **kwargs: P.kwargs) -> None:
-        """Asynchronous version of `schedule()`."""
+        """Store a call with these options. This is the asynchronous version of `schedule()`."""
         await sync_to_async(self.schedule)(*args, **kwargs)
 
 

@@ -94,7 +94,7 @@ def outcome(
 async def aoutcome(
     proposal_id: str = "", *, timeout: float | timedelta = 0.0, idempotency_key: str = "", idempotency_scope: str = ""
 ) -> Any:
-    """Asynchronous version of `outcome()`."""
+    """Return the result of a proposal that raised `OutcomeUnknown`. This is the asynchronous version of `outcome()`."""
     deadline = clock.monotonic() + in_seconds(timeout)
     while True:
         try:

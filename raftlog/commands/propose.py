@@ -69,7 +69,7 @@ def propose(command: CommandFunction, arguments: dict[str, Any], proposal_id: st
 
 
 async def apropose(command: CommandFunction, arguments: dict[str, Any], proposal_id: str = "", **options: Any) -> Any:
-    """Asynchronous version of propose(). Cancelling the task leaves the outcome unknown."""
+    """Propose a command and await its result, like propose(). Cancelling the task leaves the outcome unknown."""
     # That proposer uses the connection, which belongs to the thread of synchronous code.
     if inline_proposer() is not None:
         return await sync_to_async(propose)(command, arguments, proposal_id, **options)
@@ -107,21 +107,29 @@ async def _attempt_async(entry: EntryProposal, proposal_id: str) -> Outcome:
 
 
 def _can_be_held(command: CommandFunction, options: dict[str, Any]) -> bool:
-    """A caller's own timeout covers every wait, a lock must be renewed in time, and the node waits for hooks."""
+    """Return whether the call may be held back while the node restarts for a release.
+
+    A call with a timeout of its own may not, because that timeout covers every wait. Neither may raftlog's own
+    commands, because a lock must be renewed in time, nor a hook's calls, because the node waits for hooks.
+    """
     return options.get("timeout") is None and not (command.is_internal or in_hook.get())
 
 
 def _check_and_capture(command: CommandFunction) -> Captured:
-    """This must run in the thread of the caller's queries, because an event loop has other connections.
+    """Refuse a proposal inside a transaction, and capture the caller's context.
 
-    In the event loop, no transaction would seem to be open, and django-tenants would report the public schema.
+    This must run in the thread of the caller's queries, because an event loop has other connections. In the event loop,
+    no transaction would seem to be open, and django-tenants would report the public schema.
     """
     refuse_inside_transaction(current_settings().database, command.name, alternative=_CALL_DIRECTLY)
     return capture(command.middleware)
 
 
 async def _acheck_and_capture(command: CommandFunction) -> Captured:
-    """Use the event loop's thread only if that of the queries cannot be reached, and has no context to capture."""
+    """Run _check_and_capture() in the thread of the caller's queries.
+
+    The event loop's thread is used only if that thread cannot be reached, and has no context to capture.
+    """
     if has_project_middleware(command.middleware) or needs_user():
         return await sync_to_async(_check_and_capture)(command)
     if _is_loop_inside_sync_to_async():
@@ -142,13 +150,19 @@ async def _acheck_and_capture(command: CommandFunction) -> Captured:
 
 
 def _is_loop_inside_sync_to_async() -> bool:
-    """Under ASGI, sync_to_async() would wait forever for the thread of a synchronous view that calls asyncio.run()."""
+    """Return whether this event loop was started inside a sync_to_async() call of another one.
+
+    Under ASGI, sync_to_async() would wait forever for the thread of a synchronous view that calls asyncio.run().
+    """
     outer = calling_event_loop()
     return outer is not None and outer is not asyncio.get_running_loop() and outer.is_running()
 
 
 def _waits_for_hooks(outcome: Outcome) -> bool:
-    """A hook does not wait, because a chain of hooks that propose would occupy a thread for each link."""
+    """Return whether the caller must wait for the hooks of its call.
+
+    A hook does not wait, because a chain of hooks that propose would occupy a thread for each link.
+    """
     return outcome.has_hooks and not in_hook.get()
 
 

@@ -26,14 +26,14 @@ class Registry:
         self._only_schedules: list[CommandFunction] | None = None  # set by only_schedules()
 
     def add(self, command: CommandFunction) -> None:
-        """Raises TypeError if another function has the same name."""
+        """Register a command. Raises TypeError if another function has the same name."""
         with self._lock:
             self._unnamed.append(command)
         if apps.apps_ready:
             self._name_all()
 
     def remove(self, command: CommandFunction) -> None:
-        """For tests."""
+        """Unregister a command, for tests."""
         self._name_all()
         with self._lock:
             self._commands.pop(command.name, None)

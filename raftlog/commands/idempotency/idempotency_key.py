@@ -20,7 +20,7 @@ class IdempotencyName(NamedTuple):
         return IdempotencyName(self.scope, self.key, namespace)
 
     def asking(self, *what: Any) -> Keyed:
-        """The key with a digest of the operation `what`. Raises InvalidArguments, CannotEncode."""
+        """Return the validated key with a digest of the operation `what`. Raises InvalidArguments, CannotEncode."""
         for name, value, least in (("scope", self.scope, 0), ("key", self.key, 1)):
             if not isinstance(value, str) or not least <= len(value) <= MAX_KEY_LENGTH or not value.isprintable():
                 shown = repr(value)

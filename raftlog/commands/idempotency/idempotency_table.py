@@ -66,7 +66,7 @@ def row_id(scope: str, key: str, namespace: str = "") -> str:
 
 
 def find(alias: str, keyed: Keyed, log_time: int) -> Recorded | None:
-    """The operation that was recorded under the key. Raises IdempotencyKeyReused."""
+    """Return the operation that was recorded under the key, or None. Raises IdempotencyKeyReused."""
     rows = IdempotencyKey.objects.using(alias).filter(pk=row_id(keyed.scope, keyed.key, keyed.namespace))
     # Filter by primary key only, so that certification counts a read of this row rather than the table.
     found = list(rows.values_list("digest", "expires_at", "result"))
@@ -95,7 +95,9 @@ def _signed(keyed: Keyed, secret_key: bytes) -> bytes:
 
 
 def claim(alias: str, keyed: Keyed, log_time: int) -> Recorded | None:
-    """Like find(), but ensure that the work that follows cannot meet the changes of another one with the same key.
+    """Claim the key for this transaction, and return what is already recorded under it, as find() does.
+
+    The claim ensures that the work that follows cannot meet the changes of another operation with the same key.
 
     On SQLite, reading the key is enough, because the transaction conflicts before it sees a state that has the key.
     On PostgreSQL, the key's row is inserted now, so the primary key's index makes a repeat wait for this transaction.
@@ -153,7 +155,11 @@ def record(alias: str, keyed: Keyed, before: Recorded | None, *, log_time: int, 
 
 
 def _delete(alias: str, condition: str, *parameters: str | int) -> None:
-    """QuerySet.delete() may delete by primary key alone, and so delete a key that a rival has just recorded again."""
+    """Delete the keys that match an SQL condition.
+
+    QuerySet.delete() may delete by primary key alone, and so delete a key that another transaction has just recorded
+    again.
+    """
     with connections[alias].cursor() as cursor:
         cursor.execute(f"DELETE FROM {IdempotencyKey._meta.db_table} WHERE {condition}", parameters)
 

@@ -45,7 +45,10 @@ class CommandMiddleware(ABC):
         """
 
     def wrap_hook(self, value: Any, context: CommandContext) -> AbstractContextManager[object]:
-        """Like `wrap()`, which is the default, but for each hook. Hooks run in another thread, after the commit."""
+        """Return a context manager in which each hook runs. The default is `wrap()`.
+
+        Hooks run in another thread, after the commit.
+        """
         return self.wrap(value, context)
 
     def key_namespace(self) -> str:

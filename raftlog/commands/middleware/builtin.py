@@ -17,7 +17,7 @@ from raftlog.commands.middleware.base import CommandMiddleware
 
 
 class CallerLanguage(CommandMiddleware):
-    """The value is a language code, or "" if translation is off."""
+    """Carries the caller's language. The value is a language code, or "" if translation is off."""
 
     name = "language"
 
@@ -33,7 +33,7 @@ class CallerLanguage(CommandMiddleware):
 
 
 class CallerTimeZone(CommandMiddleware):
-    """The value is the name of a time zone, or an offset in seconds."""
+    """Carries the caller's time zone. The value is the zone's name, or an offset in seconds."""
 
     name = "time_zone"
 
@@ -45,7 +45,7 @@ class CallerTimeZone(CommandMiddleware):
         return int(offset.total_seconds())
 
     def wrap(self, value: str | int, context: CommandContext) -> AbstractContextManager[None]:
-        """Raises ZoneInfoNotFoundError if this host lacks the time zone."""
+        """Activate the caller's time zone. Raises ZoneInfoNotFoundError if this host lacks it."""
         if isinstance(value, int):
             timezone.activate(datetime.timezone(datetime.timedelta(seconds=value)))
         elif value != settings.TIME_ZONE:
@@ -54,7 +54,7 @@ class CallerTimeZone(CommandMiddleware):
 
 
 class CallerUrls(CommandMiddleware):
-    """The value is what reverse() depends on: the script prefix, and the name of the request's own URLconf or ""."""
+    """Carries what reverse() depends on: the script prefix, and the name of the request's own URLconf or ""."""
 
     name = "urls"
 
@@ -73,7 +73,10 @@ class CallerUrls(CommandMiddleware):
 
 
 class CallerActor(CommandMiddleware):
-    """The value has the fields of an Actor. CommandBody.actor and write_set.actor_of() read it too."""
+    """Carries the caller's actor.
+
+    The value has the fields of an Actor. CommandBody.actor and write_set.actor_of() read it too.
+    """
 
     name = "actor"
 

@@ -21,7 +21,7 @@ class Captured(NamedTuple):
 
 
 def capture(chain: Chain) -> Captured:
-    """Raises InvalidArguments, and whatever a middleware raises."""
+    """Collect the caller's context from each middleware. Raises InvalidArguments, and whatever a middleware raises."""
     values, required = {}, []
     for middleware in chain:
         value = middleware.capture()

@@ -71,7 +71,7 @@ class HookThreads:
         self._publish: Callable[[Iterable[str]], None] | None = None
 
     def publish_to(self, publish: Callable[[Iterable[str]], None]) -> None:
-        """From now on, call `publish` with the commands that have unfinished hooks, whenever those may have changed."""
+        """Register `publish`, which gets the commands that have unfinished hooks whenever those may have changed."""
         with self._changed:
             self._publish = publish
 
@@ -116,7 +116,7 @@ class HookThreads:
             release_caller()
 
     def wait(self, timeout: float | None) -> bool:
-        """Wait until all hooks have run. Returns False after `timeout` seconds."""
+        """Wait until all hooks have run. Return False after `timeout` seconds."""
         with self._changed:
             return self._changed.wait_for(lambda: not (self._threads or self._committing), timeout)
 

@@ -26,7 +26,10 @@ def read(alias: str) -> dict[str, Mark] | None:
 
 
 def add(alias: str, call: Call, mark: Mark, log_time: int) -> None:
-    """Replace the mark of an earlier term. A deposed leader's worker, which may commit late, replaces no later one."""
+    """Mark a call as suspect, replacing a mark of an earlier term, and delete expired marks.
+
+    A deposed leader's worker, which may commit late, does not replace the mark of a later term.
+    """
     with connections[alias].cursor() as cursor:
         cursor.execute(
             f"DELETE FROM {_TABLE} WHERE (digest = %s AND term < %s) OR marked_at < %s",

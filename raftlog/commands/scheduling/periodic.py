@@ -42,14 +42,17 @@ def next_time(records: Mapping[str, Schedule], schedules: Schedules) -> float:
 
 
 def advance_request(schedules: Schedules) -> Call:
-    """Return what asks the worker for advance(). It carries the node's schedules, so the two cannot disagree."""
+    """Return the call that asks the worker to run advance().
+
+    It carries the node's schedules, so that the node and the worker cannot disagree.
+    """
     declarations = {command: _declaration_of(cron) for command, cron in schedules.items()}
     payload = client_payload(COMMAND, NO_SESSION, 0, 0, codec.encode_command("raftlog.advance_schedules", declarations))
     return Call(payload, runs_alone=True)
 
 
 def schedules_of(request: Call) -> Schedules:
-    """The inverse of advance_request()."""
+    """Return the schedules that a call from advance_request() carries."""
     declarations = codec.decode_command(request.payload[HEADER_BYTES:]).arguments
     return {command: parse_cron(*declaration) for command, declaration in declarations.items()}
 
@@ -64,7 +67,10 @@ def advance(alias: str, now: int, schedules: Schedules) -> None:
 
 
 def _declaration_of(cron: Cron | None) -> tuple[str, str]:
-    """A removed schedule has an empty expression, so that one which is back again counts as changed."""
+    """Return a schedule's expression and time zone.
+
+    A removed schedule has an empty expression, so that one which is declared again counts as changed.
+    """
     return (cron.expression, cron.time_zone) if cron else ("", "")
 
 
@@ -92,13 +98,16 @@ def _advance(alias: str, command: str, cron: Cron | None, now: int) -> None:
 
 
 def _progress(record: Schedule | None, cron: Cron | None, now: int) -> dict[str, int]:
-    """Return the fields of a schedule that has no more calls to make up to the present."""
+    """Return `advanced_to` and `next_at` for a schedule whose calls up to `now` are all accounted for."""
     advanced_to = max(now, record.advanced_to) if record else now
     return {"advanced_to": advanced_to, "next_at": cron.next_after(advanced_to) if cron else NEVER}
 
 
 def _store_call(alias: str, command: str, due_at: int, now: int) -> None:
-    """A waiting call takes over the newer time, and keeps its attempts, its next retry and its mark as a suspect."""
+    """Store a call of a periodic command, or move its waiting call to `due_at`.
+
+    A waiting call keeps its attempts, its next retry and its mark as a suspect.
+    """
     if not schedule_table.waiting_periodic(alias, command).update(due_at=due_at):
         ScheduledCall.objects.using(alias).bulk_create([_new_call(command, due_at, now)])
 

@@ -33,7 +33,7 @@ type RunAfter = datetime.datetime | datetime.timedelta
 def schedule(
     command: CommandFunction, arguments: dict[str, Any], run_after: RunAfter | None = None, key: str | None = None
 ) -> None:
-    """See Command.schedule() and Command.using()."""
+    """Validate a call and store it for the leader to run. See Command.schedule() and Command.using()."""
     alias = current_settings().database
     body = command.encode(arguments, current_settings().max_command_bytes)
     if key is not None:
@@ -45,7 +45,7 @@ def schedule(
 
 
 def cancel(command: CommandFunction, key: str) -> bool:
-    """See Command.cancel()."""
+    """Delete the command's waiting or failed call with this key. See Command.cancel()."""
     alias = current_settings().database
     _check_key(key)
     _refuse_other_transaction(alias, command.name)
@@ -54,7 +54,10 @@ def cancel(command: CommandFunction, key: str) -> bool:
 
 
 def _require_table(alias: str) -> None:
-    """On a new database, a data migration may run before raftlog's own. A failed query would hide any explanation."""
+    """Raise NotMigrated if a data migration schedules a call before the table of calls exists.
+
+    On a new database, a data migration may run before raftlog's own. A failed query would hide any explanation.
+    """
     running = data_migrations.running.get()
     if running is not None and not has_table(connections[alias], ScheduledCall._meta.db_table):
         raise NotMigrated(
@@ -91,7 +94,10 @@ def _check_key(key: str) -> None:
 
 
 def _refuse_other_transaction(alias: str, name: str) -> None:
-    """The caller would expect the change to be rolled back together with a transaction on another database."""
+    """Raise InsideTransaction if a transaction is open on another database, but not on `alias`.
+
+    The caller would expect the change to be rolled back together with that transaction.
+    """
     if is_inside_transaction(connections[alias]):
         return
     for connection in connections.all(initialized_only=True):

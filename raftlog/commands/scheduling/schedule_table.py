@@ -65,7 +65,10 @@ def cancel(alias: str, command: str, key: str, namespace: str) -> bool:
 
 
 def _delete(alias: str, condition: str, *parameters: str | int) -> int:
-    """QuerySet.delete() would run the project's signal receivers, which could make every scheduled call fail."""
+    """Delete the calls that match an SQL condition, and return their number.
+
+    QuerySet.delete() would run the project's signal receivers, which could make every scheduled call fail.
+    """
     with connections[alias].cursor() as cursor:
         cursor.execute(f"DELETE FROM {ScheduledCall._meta.db_table} WHERE {condition}", parameters)
         return int(cursor.rowcount)
@@ -73,9 +76,10 @@ def _delete(alias: str, condition: str, *parameters: str | int) -> int:
 
 @contextmanager
 def operator_transaction(alias: str) -> Iterator[None]:
-    """An atomic() block that begins once the running call has ended, which is when an operator is likely to act.
+    """Open an atomic() block that begins once the running call has ended.
 
-    On SQLite, a transaction that had read first would conflict with that call, which may also outlast the `timeout`.
+    An operator is likely to act while a call runs. On SQLite, a transaction that had read first would conflict with
+    that call, which may also outlast the `timeout`.
     """
     deadline = clock.monotonic() + registry.longest_time_limit()
     while True:
@@ -141,7 +145,7 @@ def may_change(payload: bytes) -> bool:
 
 
 def may_change_schedules(payload: bytes) -> bool:
-    """Like may_change(), but False for an entry that changes only calls."""
+    """Return whether an entry may change the schedules. Unlike may_change(), this ignores changes to calls."""
     return payload[0] == TRANSACTION and _SCHEDULES_TABLE.search(payload) is not None
 
 
@@ -186,7 +190,7 @@ def _waiting(alias: str) -> QuerySet[ScheduledCall]:
 def lock_if_due(alias: str, call: Call, log_time: int) -> Call | None:
     """Lock the call's row, so that nobody cancels or replaces the call while it runs.
 
-    Returns the call, with the latest time of its schedule if it is periodic. Returns None if the call has run, failed,
+    Return the call, with the latest time of its schedule if it is periodic. Return None if the call has run, failed,
     or been cancelled or replaced since the scheduler has read the row.
     """
     with transaction.atomic(using=alias):  # the group must survive if the wait for the lock fails
@@ -204,7 +208,7 @@ def remove(alias: str, call: Call, log_time: int) -> None:
 
 
 def record_failure(alias: str, call: Call, result: bytes, log_time: int) -> bytes:
-    """Postpone the call after a transient failure, or mark it as failed. Returns `result`, with any `retry_at`."""
+    """Postpone the call after a transient failure, or mark it as failed. Return `result`, with any `retry_at`."""
     row, failure = _row_of(alias, call), read_failure(result)
     earlier_attempts, earlier_failure = row.values_list("failed_attempts", "failure").get()
     has_ended_leader_again = failure.has_ended_leader and has_ended_leader(earlier_failure)

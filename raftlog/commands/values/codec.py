@@ -84,7 +84,7 @@ class TypedResult:
 
 
 def encode(value: Any) -> bytes:
-    """Raises CannotEncode, naming the place in `value` and the type."""
+    """Encode a value as msgpack. Raises CannotEncode, naming the place in `value` and the type."""
     return _encode(_pack, value)
 
 
@@ -103,7 +103,7 @@ def _encode(pack: Callable[[Any], Any], value: Any) -> bytes:
 
 
 def decode(data: bytes | memoryview) -> Any:
-    """Raises msgspec.DecodeError if `data` was not produced by encode()."""
+    """Decode a value. Raises msgspec.DecodeError if `data` was not produced by encode()."""
     return _decode(_decoder, data)
 
 
@@ -138,7 +138,7 @@ class CommandBody(msgspec.Struct, array_like=True, frozen=True, forbid_unknown_f
 
     @property
     def actor(self) -> Actor | None:
-        """Raises msgspec.ValidationError."""
+        """The call's actor, or None if it has none. Raises msgspec.ValidationError."""
         fields = self.context.get("actor")
         return None if fields is None else msgspec.convert(fields, Actor)
 
@@ -150,13 +150,13 @@ def encode_command(
     context: dict[str, Any] | None = None,
     required: list[str] | None = None,
 ) -> bytes:
-    """See CommandBody."""
+    """Encode the body of a call. CommandBody describes the fields."""
     key = keyed and [keyed.scope, keyed.key, keyed.digest, keyed.namespace]
     return encode([name, arguments, key, context or {}, required or []])
 
 
 def decode_command(body: bytes | memoryview) -> CommandBody:
-    """Raises msgspec.DecodeError (ValidationError included)."""
+    """Decode the body of a call. Raises msgspec.DecodeError (ValidationError included)."""
     decoded: CommandBody = _decode(_command_decoder, body)
     return decoded
 
@@ -170,7 +170,7 @@ def name_of_command(body: bytes | memoryview) -> str:
 
 
 class _Named(msgspec.Struct, array_like=True):
-    """In every release, a call begins with its name."""
+    """The first field of a call, which is its name in every release."""
 
     name: str
 
@@ -244,7 +244,10 @@ def _pack_key(key: Any) -> Any:
 
 
 def _is_container(value: Any, packed: Any) -> bool:
-    """A member counts as its value, because named.plain() puts that in its place."""
+    """Return whether a value is encoded as a container.
+
+    An Enum member counts as its value, because named.plain() puts that in its place.
+    """
     return isinstance(_pack(value.value) if isinstance(value, enum.Enum) else packed, _Nested | list | dict)
 
 
@@ -259,7 +262,7 @@ def _pack_list(value: list[Any] | tuple[Any, ...]) -> list[Any]:
 
 
 def _pack_set(value: set[Any] | frozenset[Any]) -> _Nested:
-    """The items are sorted, so that equal sets have equal digests."""
+    """Pack a set or a frozenset. The items are sorted, so that equal sets have equal digests."""
     items = [_pack(item) for item in value]
     if any(map(_is_container, value, items)):
         raise CannotEncode("", "is a set of containers or dataclasses; pass a list")
@@ -280,7 +283,11 @@ def _pack_datetime(value: datetime.datetime) -> Ext:
 
 
 def _has_fixed_offset(zone: datetime.tzinfo, year: int) -> bool:
-    """pydantic, dateutil and pytz have classes of their own. Without a date, a zone may state its standard offset."""
+    """Return whether a time zone has the same UTC offset in winter and in summer of `year`.
+
+    The zone's class does not tell, because pydantic, dateutil and pytz have classes of their own. Neither does
+    utcoffset(None), because without a date a zone may state its standard offset.
+    """
     try:
         offset = zone.utcoffset(None)
     except AttributeError, NotImplementedError, TypeError:
@@ -296,7 +303,10 @@ def _pack_time(value: datetime.time) -> Ext:
 
 
 def _iso(value: datetime.datetime | datetime.time) -> bytes:
-    """ISO 8601, followed by "~" if `fold` is set (the second occurrence of a time when clocks go back)."""
+    """Return the value in ISO 8601, followed by "~" if `fold` is set.
+
+    `fold` marks the second occurrence of a time when clocks go back.
+    """
     return (value.isoformat() + "~" * value.fold).encode()
 
 
@@ -310,7 +320,7 @@ def _pack_member(member: named.EnumMember) -> Ext:
 
 
 def _pack_enum(member: enum.Enum) -> Ext:
-    """Only a declared member with an immutable value always has the same encoding."""
+    """Pack an Enum member. Only a declared member with an immutable value always has the same encoding."""
     kind, name = type(member), member._name_
     if type(member._value_) in named.SCALARS and kind.__members__.get(name) is member:
         return _pack_declared_member(kind, name)
@@ -336,7 +346,10 @@ def try_to_encode(value: Any) -> bytes | None:
 
 
 def _plain_timedelta(value: datetime.timedelta) -> datetime.timedelta:
-    """pendulum adds a duration's months by the calendar, but counts each as 30 days in the timedelta."""
+    """Convert a subclass's instance to a plain timedelta. Raises CannotEncode if it has months or years.
+
+    pendulum adds a duration's months by the calendar, but counts each as 30 days in the timedelta.
+    """
     if getattr(value, "months", 0) or getattr(value, "years", 0):
         raise CannotEncode("", "has months or years, whose length varies; pass a datetime.timedelta or a date")
     return datetime.timedelta.__pos__(value)
@@ -421,7 +434,10 @@ def _unpack_datetime(data: memoryview) -> datetime.datetime:
 
 
 def _unpack_zoned(data: memoryview) -> datetime.datetime:
-    """If this host lacks the zone, or has other rules for that zone, the moment keeps the sender's offset instead."""
+    """Decode a datetime together with its time zone.
+
+    If this host lacks the zone, or has other rules for it, the datetime keeps the sender's offset instead.
+    """
     iso, _, key = bytes(data).partition(b" ")
     with_offset: datetime.datetime = _from_iso(datetime.datetime, memoryview(iso))
     if key:

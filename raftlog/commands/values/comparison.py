@@ -29,7 +29,10 @@ def compare(sent: Any, arrived: Any, path: str = "", depth: int = 0) -> None:
 
 
 def _compare_any(sent: Any, arrived: Any, path: str, depth: int) -> None:
-    """The rules for all types. compare() has shortcuts for the most common ones."""
+    """Compare two values of any type, and raise CannotEncode if they differ.
+
+    compare() has shortcuts for the most common types.
+    """
     sent, arrived = _sets_in_order(sent, arrived)
     is_record = named.is_record_class(type(sent))
     # A field with choices holds a member in a new row and its value in a loaded one, so either may stand for the other.
@@ -49,7 +52,10 @@ def _compare_any(sent: Any, arrived: Any, path: str, depth: int) -> None:
 
 
 def _is_same_leaf(sent: Any, arrived: Any, depth: int) -> bool:
-    """A shortcut for the items of a container, which saves building the path of each."""
+    """Return whether two items are equal scalars of the same type.
+
+    This shortcut saves building the path of each item of a container.
+    """
     return type(sent) in _LEAVES and type(sent) is type(arrived) and depth <= MAX_DEPTH and sent == arrived
 
 
@@ -68,7 +74,10 @@ def _compare_sequences(sent: Any, arrived: Any, path: str, depth: int) -> None:
 
 
 def _compare_attributes(sent: Any, arrived: Any, path: str, depth: int) -> None:
-    """An attribute that is not a field arrives only if the class computes it again."""
+    """Raise CannotEncode if a field or another attribute of a record would not arrive unchanged.
+
+    An attribute that is not a field arrives only if the class computes it again.
+    """
     fields = named.declared_fields(type(sent))
     for name in fields:
         item, arrived_item = getattr(sent, name), getattr(arrived, name)

@@ -191,7 +191,7 @@ class _Encoder:
 
 
 def _is_anonymous_tuple(value: Any) -> bool:
-    """No module has the class of a row of `values_list(named=True)`, for example."""
+    """Return whether a value is a tuple whose class cannot be imported, like a row of `values_list(named=True)`."""
     try:
         find_class(path_of(type(value)), tuple)
     except LookupError:
@@ -229,7 +229,10 @@ def _build_record(path: str, stored: named.Record, attributes: dict[str, Any]) -
 
 
 def _build_model(label: str, alias: str | None, is_new: bool, fields: Tagged) -> models.Model:
-    """Fields that were left out are deferred, so Django reads them when they are used."""
+    """Rebuild a model instance from its stored fields.
+
+    Fields that were left out are deferred, so Django reads them when they are used.
+    """
     model, values = apps.get_model(label), _build(fields)
     names = [field.attname for field in model._meta.concrete_fields if field.attname in values]
     instance: models.Model = model.from_db(alias, names, [values[name] for name in names])

@@ -85,7 +85,10 @@ def field_types(annotation: Any) -> dict[str, Any]:
 
 
 def required_keys(annotation: Any) -> list[str]:
-    """A TypedDict's `__required_keys__` overlooks the qualifiers under `from __future__ import annotations`."""
+    """Return the required keys of a TypedDict.
+
+    A TypedDict's `__required_keys__` overlooks the qualifiers under `from __future__ import annotations`.
+    """
     return [
         name
         for name, hint in field_types(annotation).items()
@@ -111,7 +114,10 @@ def refuse_unsupported(annotation: Any) -> None:
 
 
 def _is_built_in(kind: Any) -> bool:
-    """Under freezegun, msgspec describes the real classes of dates as unknown ones, although it still converts them."""
+    """Return whether `kind` is `object`, `date` or `datetime`, which msgspec may describe as custom types.
+
+    Under freezegun, msgspec describes the real classes of dates as unknown ones, although it still converts them.
+    """
     return kind is object or kind in (unfrozen(datetime.date), unfrozen(datetime.datetime))
 
 

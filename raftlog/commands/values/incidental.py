@@ -21,7 +21,10 @@ _VALIDATED: Final = ("value", "show_value")
 
 
 def is_raised_by_library(error: BaseException, package: str) -> bool:
-    """Whether installed code has raised `error`. The command's own `package` may be installed too, and is exempt."""
+    """Return whether installed code has raised `error`.
+
+    The command's own `package` may be installed too, and is exempt.
+    """
     frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
     if not frames:
         return False
@@ -38,7 +41,10 @@ def message_to_store(error: BaseException) -> str:
 
 
 def arguments_to_store(error: BaseException, arguments: tuple[Any, ...]) -> tuple[Any, ...]:
-    """A codec's error has its whole input, of which the message needs only the invalid part and its position."""
+    """Return the exception's arguments, with the input of a Unicode error masked.
+
+    Such an error has the codec's whole input, of which the message needs only the invalid part and its position.
+    """
     if not isinstance(error, UnicodeDecodeError | UnicodeEncodeError):
         return arguments
     filler: Any = "?" if isinstance(error.object, str) else b"?"
@@ -47,7 +53,7 @@ def arguments_to_store(error: BaseException, arguments: tuple[Any, ...]) -> tupl
 
 
 def attributes_to_store(error: BaseException) -> dict[str, Any]:
-    """A JSON parser's error has its whole input."""
+    """Return the exception's attributes, without the whole input that a JSON parser's error holds."""
     attributes = named.attributes_of(error)
     return attributes | {"doc": ""} if isinstance(error, json.JSONDecodeError) else attributes
 

@@ -160,7 +160,10 @@ def _are_leaves(values: Iterable[Any]) -> bool:
 
 
 def _is_at_default(value: Any, default: Default) -> bool:
-    """A factory is called only if its result is constant, because any other may read a clock or allocate a number."""
+    """Return whether a field's value equals its default.
+
+    A factory is called only if its result is constant, because any other may read a clock or allocate a number.
+    """
     factory = default.factory
     if factory is None:
         return default.value is not _NO_DEFAULT and is_same(value, default.value)
@@ -202,7 +205,7 @@ def new_instance(kind: Any, given: dict[str, Any]) -> Any:
 
 
 def set_attribute(instance: Any, name: str, value: Any) -> None:
-    """Like setattr(), but also for a frozen class."""
+    """Set an attribute, even on an instance of a frozen class."""
     if not isinstance(instance, msgspec.Struct):
         object.__setattr__(instance, name, value)
     elif name in instance.__struct_fields__:
@@ -251,7 +254,7 @@ def plain(stored: Any, *, strict: bool = False) -> Any:
 
 
 def is_same(first: Any, second: Any) -> bool:
-    """Like `==`, but this includes fields that are declared with `compare=False`."""
+    """Return whether two values are equal, including the fields that are declared with `compare=False`."""
     try:
         return first is second or bool(first == second and canonical(first) == canonical(second))
     except ArithmeticError, TypeError, ValueError:  # a default may be anything, such as an array

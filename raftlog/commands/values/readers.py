@@ -52,7 +52,7 @@ class Form(enum.Enum):
 
 
 class ReaderBuilder:
-    """Not thread-safe.
+    """Builds the readers for annotations. Not thread-safe.
 
     Args:
         strict: Whether the readers refuse a conversion that could change a value's meaning. The sender's readers need
@@ -64,7 +64,10 @@ class ReaderBuilder:
         self._building: list[tuple[Any, Reader]] = []  # the enclosing annotations, for a recursive type
 
     def build(self, annotation: Any) -> Reader:
-        """Raises NameError for an undefined name, and TypeError if the annotation is not supported."""
+        """Return the function that converts a decoded value to this annotation.
+
+        Raises NameError for an undefined name, and TypeError if the annotation is not supported.
+        """
         annotation = hints.unwrap(annotation)
         for enclosing, deferred in self._building:
             if enclosing == annotation:
@@ -267,7 +270,10 @@ def _convert(plain: Any, annotation: Any) -> Any:
 
 
 def _with_all_items(stored: Any, value: Any) -> Any:
-    """Two members may have become aliases of each other."""
+    """Return the converted container `value`, or raise Mismatch if it has fewer items than `stored`.
+
+    That happens if two Enum members have become aliases of each other.
+    """
     if len(value) != len(stored):
         raise Mismatch("would merge two items")
     return value

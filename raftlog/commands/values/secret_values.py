@@ -56,15 +56,15 @@ class Replacer:
     """Replaces parts of a decoded value at any depth, also inside JSON texts. A subclass says which."""
 
     def whole(self, value: Any) -> Any:
-        """Return the replacement for any part, or the part itself to have it searched."""
+        """Return the replacement for a part of the value, or the part itself to have its contents searched."""
         return value
 
     def under_key(self, key: Any, value: Any) -> Any:
-        """Like whole(), for a dict's value."""
+        """Return the replacement for a dict's value under `key`, as whole() does for any part."""
         return value
 
     def in_pair(self, key: Any, value: Any) -> Any:
-        """Like under_key(), for the second item of a list or tuple of two."""
+        """Return the replacement for the second item of a list or tuple of two, as under_key() does for a dict."""
         return value
 
     def text(self, text: str | bytes) -> Any:

@@ -28,7 +28,10 @@ def least_size(value: Any, limit: int) -> int:
 
 
 def _least_size(value: Any, limit: int, known: dict[int, tuple[Any, int]]) -> int:
-    """`known` has the sizes of the values seen so far. It holds each value, so that no other can get that `id`."""
+    """Compute least_size() recursively.
+
+    `known` has the sizes of the values seen so far. It holds each value, so that no other can get that `id`.
+    """
     if id(value) in known:
         return known[id(value)][1]
     size, parts = _split(value)

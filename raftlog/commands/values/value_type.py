@@ -57,7 +57,10 @@ class ValueType:
             self.resolve()
 
     def resolve(self) -> _Resolved:
-        """Raises TypeError if the annotation is not supported, or uses an undefined name."""
+        """Resolve the annotation on first use, and return the result.
+
+        Raises TypeError if the annotation is not supported, or uses an undefined name.
+        """
         if self._resolved is None:
             try:
                 self._resolved = self._resolve()
