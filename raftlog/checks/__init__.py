@@ -141,7 +141,10 @@ def _has_raftlog_engine(alias: str) -> bool:
 
 @check()
 def check_django_version(settings: Settings) -> Iterator[CheckMessage]:
-    """W023: a feature release of Django may change the internals that raftlog uses."""
+    """Warn if Django is newer than raftlog was tested with (W023).
+
+    A feature release of Django may change the internals that raftlog uses.
+    """
     if django.VERSION[:2] > NEWEST_DJANGO:
         newest = ".".join(map(str, NEWEST_DJANGO))
         yield warning(
@@ -153,7 +156,7 @@ def check_django_version(settings: Settings) -> Iterator[CheckMessage]:
 
 @check()
 def check_dependencies(settings: Settings) -> Iterator[CheckMessage]:
-    """E032: a missing library, which would otherwise fail the first write or the start of the node."""
+    """Report a missing library, which would otherwise fail the first write or the start of the node (E032)."""
     if missing := [package for module, package in LATE_DEPENDENCIES.items() if not _can_import(module)]:
         message = f"raftlog requires {', '.join(missing)}, which this Python lacks."
         yield error("E032", message, f"Run `pip install {' '.join(missing)}`.")
@@ -171,13 +174,16 @@ def _can_import(module: str) -> bool:
 
 @checks.register(TAG)
 def check_settings(app_configs: Any = None, **kwargs: Any) -> list[CheckMessage]:
-    """E001 to E010: RAFTLOG itself, key by key."""
+    """Validate the RAFTLOG setting itself, key by key (E001 to E010)."""
     return [error(problem.code, problem.message, problem.hint) for problem in conf.find_problems()]
 
 
 @check()
 def check_certificates(settings: Settings) -> Iterator[CheckMessage]:
-    """E010: a wss:// address has no certificate. raftlog.conf must allow this so that `raft certificates` can run."""
+    """Report a wss:// address that has no certificate (E010).
+
+    raftlog.conf must allow this so that `raft certificates` can run.
+    """
     has_own = settings.tls_certificate and settings.tls_key
     if settings.uses_tls and not has_own and not made_certificates(settings):
         yield error("E010", f"{settings.address} needs a certificate.", f"{HOW_TO_MAKE[0].upper()}{HOW_TO_MAKE[1:]}.")
@@ -185,7 +191,7 @@ def check_certificates(settings: Settings) -> Iterator[CheckMessage]:
 
 @check()
 def check_published_copies(settings: Settings) -> Iterator[CheckMessage]:
-    """E035: the log is among the files that the site serves (rule: private copies)."""
+    """Report a log that is among the files that the site serves, as E035 (rule: private copies)."""
     if reason := why_path_is_published(settings.data_dir):
         message = f"The site could publish the log and the snapshots, because {reason}."
         yield error("E035", message, "Stop the node, move that directory elsewhere, and set RAFTLOG['DATA_DIR'].")
@@ -193,7 +199,7 @@ def check_published_copies(settings: Settings) -> Iterator[CheckMessage]:
 
 @check()
 def check_parts(settings: Settings) -> Iterator[CheckMessage]:
-    """The checks of the optional parts."""
+    """Run the checks of the optional parts."""
     for module in PART_CHECKS.modules(settings):
         yield from module.find_problems(settings)
 
@@ -203,7 +209,7 @@ def check_parts(settings: Settings) -> Iterator[CheckMessage]:
 
 @check()
 def check_database(settings: Settings) -> Iterator[CheckMessage]:
-    """E011 to E014, W003: the alias that holds the replicated state."""
+    """Check the alias that holds the replicated state (E011 to E014, W003)."""
     alias = settings.database
     if alias not in connections.settings:
         known = ", ".join(sorted(connections.settings))
@@ -236,7 +242,7 @@ def _is_memory_or_uri(name: str) -> bool:
 
 @check(deploy=True)
 def check_database_mode(settings: Settings) -> Iterator[CheckMessage]:
-    """W013: the SQLite file is accessible to every user on the host."""
+    """Warn if the SQLite file is accessible to every user on the host (W013)."""
     if settings.database not in connections.settings or connections[settings.database].vendor != "sqlite":
         return
     name = Path(str(connections[settings.database].settings_dict["NAME"]))
@@ -247,7 +253,7 @@ def check_database_mode(settings: Settings) -> Iterator[CheckMessage]:
 
 @check()
 def check_engine(settings: Settings) -> Iterator[CheckMessage]:
-    """E015, E024, E034: which aliases have a raftlog ENGINE, and whether that is the replicated one."""
+    """Check that the replicated database, and no other, has a raftlog ENGINE (E015, E024, E034)."""
     replicated = settings.database
     for alias in connections.settings:
         if is_second_alias(alias, replicated):
@@ -273,7 +279,7 @@ def check_engine(settings: Settings) -> Iterator[CheckMessage]:
 
 @check(raftlog_engine=True)
 def check_options(settings: Settings) -> Iterator[CheckMessage]:
-    """E016, E017: OPTIONS of the replicated alias, and the version of SQLite."""
+    """Check the OPTIONS of the replicated alias, and the version of SQLite (E016, E017)."""
     connection = connections[settings.database]
     if connection.vendor == "sqlite":
         yield from (error(*found) for found in sqlite_checks.find_in_options(connection))
@@ -281,7 +287,7 @@ def check_options(settings: Settings) -> Iterator[CheckMessage]:
 
 @check()
 def check_snapshots(settings: Settings) -> Iterator[CheckMessage]:
-    """W008: snapshots of PostgreSQL need pg_dump."""
+    """Warn if pg_dump is missing, which snapshots of PostgreSQL need (W008)."""
     alias = settings.database
     is_postgresql = alias in connections.settings and connections[alias].vendor == "postgresql"
     if is_postgresql and shutil.which("pg_dump") is None:
@@ -292,7 +298,7 @@ def check_snapshots(settings: Settings) -> Iterator[CheckMessage]:
 
 @check(tag=checks.Tags.database, raftlog_engine=True)
 def check_schema(settings: Settings) -> Iterator[CheckMessage]:
-    """E019: tables and triggers that cannot be replicated."""
+    """Report tables and triggers that cannot be replicated (E019)."""
     connection = connections[settings.database]
     if connection.vendor == "sqlite":
         yield from (error(*found) for found in sqlite_checks.find_in_schema(connection))
@@ -300,7 +306,7 @@ def check_schema(settings: Settings) -> Iterator[CheckMessage]:
 
 @check(tag=checks.Tags.database, raftlog_engine=True)
 def check_adopted(settings: Settings) -> Iterator[CheckMessage]:
-    """E021: the database has unreplicated rows, so it cannot be written to."""
+    """Report a database that has unreplicated rows, and so cannot be written to (E021)."""
     if is_test_database(settings.database):
         return
     try:
@@ -315,9 +321,10 @@ def check_adopted(settings: Settings) -> Iterator[CheckMessage]:
 
 @check(raftlog_engine=True, shown_by="migrate")
 def check_migrations(settings: Settings) -> Iterator[CheckMessage]:
-    """W010, W011: migrations that break the code that other hosts still run.
+    """Warn about migrations that break the code that other hosts still run (W010, W011).
 
-    They also apply to a single node, because a migration is written, and easily changed, under development settings.
+    These warnings also apply to a single node, because a migration is written, and easily changed, under development
+    settings.
     """
     if shows_warnings("migrate"):
         yield from (warning(*found) for found in migration_checks.find_breaking(settings.database))
@@ -328,7 +335,7 @@ def check_migrations(settings: Settings) -> Iterator[CheckMessage]:
 
 @check(raftlog_engine=True)
 def check_middleware(settings: Settings) -> Iterator[CheckMessage]:
-    """W006: whether requests are retried after a conflict."""
+    """Warn if RetryConflictsMiddleware is not first, so that the middleware before it is not retried (W006)."""
     middleware = [name for name in django_settings.MIDDLEWARE if name != SERVICE_UNAVAILABLE]
     if RETRY_CONFLICTS in middleware[1:]:
         message = f"{RETRY_CONFLICTS} is not first in MIDDLEWARE, so the middleware before it is not retried."
@@ -337,7 +344,7 @@ def check_middleware(settings: Settings) -> Iterator[CheckMessage]:
 
 @check(multi_node=True)
 def check_sessions(settings: Settings) -> Iterator[CheckMessage]:
-    """W007: Django sessions are stored on one host only. W015: every request writes its session."""
+    """Warn if Django sessions are stored on one host only (W007), or if every request writes its session (W015)."""
     if not apps.is_installed("django.contrib.sessions"):
         return
     engine = django_settings.SESSION_ENGINE.rpartition(".")[2]
@@ -355,7 +362,7 @@ def check_sessions(settings: Settings) -> Iterator[CheckMessage]:
 
 @check(multi_node=True)
 def check_media(settings: Settings) -> Iterator[CheckMessage]:
-    """W001: uploaded files stay on the host that received them."""
+    """Warn if uploaded files stay on the host that received them (W001)."""
     places = [
         f"{model._meta.label}.{field.name}"
         for model in apps.get_models()
@@ -372,7 +379,7 @@ def check_media(settings: Settings) -> Iterator[CheckMessage]:
 
 @check(multi_node=True)
 def check_caches(settings: Settings) -> Iterator[CheckMessage]:
-    """W002: caches whose contents and invalidations are not visible to other hosts."""
+    """Warn about caches whose contents and invalidations are not visible to other hosts (W002)."""
     aliases = [name for name, options in django_settings.CACHES.items() if options.get("BACKEND") in IN_PROCESS_CACHES]
     if aliases:
         message = f"CACHES ({', '.join(map(repr, aliases))}) is local, so other hosts do not see what is cached here."

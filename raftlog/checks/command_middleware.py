@@ -21,7 +21,7 @@ _TENANT_PACKAGES: Final = ("django_tenants", "tenant_schemas", "django_pgschemas
 
 @check()
 def check_command_middleware(settings: Settings) -> Iterator[CheckMessage]:
-    """E026: a middleware cannot be loaded. E027: commands would run without their caller's tenant."""
+    """Report a middleware that cannot be loaded (E026), and commands that would lack their caller's tenant (E027)."""
     try:
         chain = loading.configured()
     except ImproperlyConfigured as problem:
@@ -46,7 +46,10 @@ def _is_for_tenants(middleware: base.CommandMiddleware) -> bool:
 
 @check()
 def check_tenant_apps(settings: Settings) -> Iterator[CheckMessage]:
-    """E028: each tenant would get a copy of raftlog's tables, which the leader never reads."""
+    """Report a raftlog app in TENANT_APPS (E028).
+
+    Each tenant would get a copy of raftlog's tables, which the leader never reads.
+    """
     for app in getattr(django_settings, "TENANT_APPS", ()):
         if app.partition(".")[0] == "raftlog":
             message = f"{app!r} is in TENANT_APPS, but the leader uses only its tables in the public schema."

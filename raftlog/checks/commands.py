@@ -25,7 +25,7 @@ PAGE_ROWS: Final = 200  # each may take MAX_COMMAND_BYTES
 
 @check()
 def check_annotations(settings: Settings) -> Iterator[CheckMessage]:
-    """E029: an annotation could not be resolved at its definition, and is still unusable."""
+    """Report an annotation that could not be resolved at its definition, and is still unusable (E029)."""
     value_types = list(idempotent_result_types.values())
     for command in filter(None, map(registry.get, registry.known())):
         value_types += [*command.arguments.types.values(), command.result_type]
@@ -38,7 +38,7 @@ def check_annotations(settings: Settings) -> Iterator[CheckMessage]:
 
 @check()
 def check_schedules(settings: Settings) -> Iterator[CheckMessage]:
-    """E031: a periodic command could never run."""
+    """Report a periodic command that could never run (E031)."""
     for command in filter(None, map(registry.get, registry.known())):
         try:
             command.parse_schedule()
@@ -49,7 +49,7 @@ def check_schedules(settings: Settings) -> Iterator[CheckMessage]:
 
 @check(tag=Tags.database, raftlog_engine=True, shown_by="migrate")
 def check_waiting_calls(settings: Settings) -> Iterator[CheckMessage]:
-    """W021: scheduled calls are waiting that this release cannot run."""
+    """Warn about waiting scheduled calls that this release cannot run (W021)."""
     counts = Counter((name, _why_unsupported(body)) for name, body in _waiting_calls(settings.database))
     for (name, reason), count in sorted(counts.items()):
         if reason:
@@ -73,7 +73,7 @@ def _waiting_calls(alias: str) -> Iterator[tuple[str, bytes]]:
 
 
 def _why_unsupported(encoded: bytes) -> str:
-    """Return the reason, which quotes no argument (rule: secrets), or "" if the function would be called."""
+    """Return why this release cannot run a call, or "" if it can. The reason quotes no argument (rule: secrets)."""
     try:
         body = codec.decode_command(encoded)
     except msgspec.DecodeError:

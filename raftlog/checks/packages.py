@@ -26,7 +26,7 @@ _TRANSACTIONAL_MODELS: Final = {
 
 @check(raftlog_engine=True)
 def check_backup_packages(settings: Settings) -> Iterator[CheckMessage]:
-    """E022: packages that choose how to back up a database by the name of its ENGINE."""
+    """Report packages that choose how to back up a database by the name of its ENGINE (E022)."""
     alias = settings.database
     others = other_databases(alias)
     if apps.is_installed("dbbackup") and alias in (getattr(django_settings, "DBBACKUP_DATABASES", None) or [alias]):
@@ -62,7 +62,10 @@ def _backup_error(app: str, alias: str, effect: str, advice: str) -> CheckMessag
 
 @check(raftlog_engine=True)
 def check_view_migrations(settings: Settings) -> Iterator[CheckMessage]:
-    """E023: django-db-views writes the ENGINE into each migration, and skips the operation under any other."""
+    """Report migrations whose views django-db-views would skip (E023).
+
+    That package writes the ENGINE into each migration, and skips the operation under any other.
+    """
     if not apps.is_installed("django_db_views"):
         return
     engine = connections.settings[settings.database]["ENGINE"]
@@ -81,7 +84,7 @@ def check_view_migrations(settings: Settings) -> Iterator[CheckMessage]:
 
 @check(raftlog_engine=True)
 def check_routed_packages(settings: Settings) -> Iterator[CheckMessage]:
-    """W019: tasks or gapless numbers are stored outside the replicated database."""
+    """Warn if tasks or gapless numbers are stored outside the replicated database (W019)."""
     for label, effect in _TRANSACTIONAL_MODELS.items():
         try:
             model = apps.get_model(label)
