@@ -6,7 +6,7 @@ from urllib.parse import urlsplit
 
 
 def parse_address(address: str) -> tuple[str, str, int]:
-    """ws://host:port -> (scheme, host, port). Raises ValueError, which says what is wrong."""
+    """Split ws://host:port into (scheme, host, port). Raises ValueError, which says what is wrong."""
     parts = urlsplit(address)
     if parts.scheme not in ("ws", "wss"):
         raise ValueError("it must begin with ws:// or wss://")
@@ -43,7 +43,7 @@ def is_loopback_host(host: str) -> bool:
 
 
 def parse_bind(value: str | tuple[str, int] | list[Any]) -> tuple[str, int]:
-    """'host:port', '[::1]:port', ':port' or (host, port) -> (host, port). Raises ValueError."""
+    """Return (host, port) for 'host:port', '[::1]:port', ':port' or (host, port). Raises ValueError."""
     if not isinstance(value, str):
         if len(value) != 2 or not isinstance(value[0], str):
             raise ValueError("it must be a host and a port")

@@ -76,7 +76,7 @@ def ignore_current() -> None:
 
 
 def ignore_all() -> None:
-    """Like ignore_current(), but also ignore the variables that are set later."""
+    """Ignore all RAFTLOG_ variables in this process. Unlike ignore_current(), this includes those set later."""
     global _ignores_all
     _ignores_all = True
 

@@ -17,7 +17,10 @@ USE_WSL: Final = (
 
 
 class UnsupportedPlatform(CommandError):
-    """Management commands print this without a traceback. It is not a RaftlogError, because callers retry those."""
+    """raftlog cannot run on this operating system.
+
+    Management commands print this error without a traceback. It is not a RaftlogError, because callers retry those.
+    """
 
 
 def require_unix() -> None:

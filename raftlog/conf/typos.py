@@ -76,7 +76,10 @@ def _key_in_name(name: str, keys: frozenset[str]) -> str:
 
 
 def _lists_members(value: Any) -> bool:
-    """The value may be any setting of the project's. isinstance(), bool() or str() would evaluate a lazy one."""
+    """Return whether a value looks like a list of members.
+
+    The value may be any setting of the project's. isinstance(), bool() or str() would evaluate a lazy one.
+    """
     kind = type(value)
     if issubclass(kind, dict):
         pairs = [f"{name}={each}" for name, each in value.items() if type(name) is str and type(each) is str]
@@ -87,7 +90,10 @@ def _lists_members(value: Any) -> bool:
 
 
 def stray_characters(text: str) -> str:
-    """Name what surrounds a value that was pasted, or read from a file by a program that does not unquote. Or ""."""
+    """Name the stray characters around a value, such as "quotes", or return "" if there are none.
+
+    They come from pasting the value, or from a program that reads it from a file and does not unquote it.
+    """
     if text.startswith(_BOM):
         return "a byte order mark"
     if text != text.strip():
@@ -96,7 +102,10 @@ def stray_characters(text: str) -> str:
 
 
 def stray_characters_of_first(keys: Collection[bytes]) -> str:
-    """Like stray_characters(), for the first of these secret keys. Random bytes may begin and end with any byte."""
+    """Return stray_characters() for the first of these secret keys.
+
+    A key that is not printable is exempt, because random bytes may begin and end with any byte.
+    """
     first, *others = [key.decode(errors="surrogateescape") for key in keys]
     if not first.strip().removeprefix(_BOM).isprintable():
         return ""
