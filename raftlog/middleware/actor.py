@@ -82,4 +82,4 @@ class SessionCopy(dict[str, Any]):
         self.clear()
 
     def cycle_key(self) -> None:
-        """Leave the new key to the request, if the request loads its user."""
+        """Do nothing. The request itself replaces the session's key, if it loads its user."""

@@ -50,7 +50,7 @@ class RetryConflictsMiddleware(ServiceUnavailableMiddleware):
         return response
 
     def process_exception(self, request: HttpRequest, exception: Exception) -> HttpResponse | None:
-        """If the request will be retried, return a placeholder response, so that Django reports no error."""
+        """Return a placeholder response if the request will be retried, so that Django reports no error."""
         if is_retried(exception):
             effects.note_conflict()
         if (work := effects.current()) is None or not work.must_retry:

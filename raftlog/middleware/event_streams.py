@@ -16,7 +16,7 @@ INTERVAL: Final = 0.5  # seconds between two checks while an asynchronous stream
 
 
 def end_when_drained(response: HttpResponseBase) -> None:
-    """If the response is a stream of server-sent events, make it end once must_end_streams() is true."""
+    """Make a response end once must_end_streams() is true, if it is a stream of server-sent events."""
     if response.streaming and response.get("Content-Type", "").lower().startswith("text/event-stream"):
         stream: Any = response
         until_drained = _async_until_drained if stream.is_async else _until_drained
@@ -24,7 +24,10 @@ def end_when_drained(response: HttpResponseBase) -> None:
 
 
 def _until_drained(chunks: Iterator[bytes]) -> Iterator[bytes]:
-    """A thread cannot be interrupted, so the stream ends after its next chunk."""
+    """Yield the chunks until must_end_streams() is true.
+
+    A thread cannot be interrupted, so the stream ends after its next chunk.
+    """
     for chunk in chunks:
         yield chunk
         if must_end_streams():
@@ -32,7 +35,10 @@ def _until_drained(chunks: Iterator[bytes]) -> Iterator[bytes]:
 
 
 async def _async_until_drained(chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
-    """A stream that is waiting for its next event is cancelled, as if its client had disconnected."""
+    """Yield the chunks until must_end_streams() is true.
+
+    A stream that is waiting for its next event is cancelled, as if its client had disconnected.
+    """
     loop = asyncio.get_running_loop()
     waiting: asyncio.Timeout | None = None  # while the view's iterator runs
     must_end = False

@@ -33,7 +33,10 @@ class RecordedRequest:
         self.close = weakref.finalize(request, self._file.close)
 
     def rewind(self) -> None:
-        """Call this before each attempt. Django then parses the body again, with that attempt's upload handlers."""
+        """Restore the request to the state in which it was recorded. Call this before each attempt.
+
+        Django then parses the body again, with that attempt's upload handlers.
+        """
         request = self._request
         HttpRequest.close(request)  # the uploads of the previous attempt
         request.__dict__.clear()

@@ -131,7 +131,10 @@ def is_in_admin(request: HttpRequest) -> bool:
 
 
 def give_up(effects: Effects, failure: BaseException) -> None:
-    """The request has waited once. A log handler or an error page that uses the database must not wait again."""
+    """Record the request's failure and, unless it is one that gets retried, stop waiting for the cluster.
+
+    The request has waited once. A log handler or an error page that uses the database must not wait again.
+    """
     effects.record_failure(failure)
     if not is_retried(failure):
         effects.expects_outage = lambda: True
@@ -139,7 +142,10 @@ def give_up(effects: Effects, failure: BaseException) -> None:
 
 @receiver(got_request_exception)
 def note_exception(request: HttpRequest | None = None, **kwargs: Any) -> None:
-    """Django turns the exception of another middleware into a response without calling process_exception()."""
+    """Record the exception of a request, either as an outage or as the project's own error.
+
+    Django turns the exception of another middleware into a response without calling process_exception().
+    """
     effects, error = getattr(request, "raftlog_effects", None), sys.exception()
     if effects is None or not isinstance(error, Exception):
         return
