@@ -47,7 +47,7 @@ class PytestDjango:
 
     @pytest.fixture
     def raft_test_database(self, request: pytest.FixtureRequest, raft_database_setup: None) -> None:
-        """The databases of raft_inline and raft_cluster."""
+        """Require pytest-django's test databases, for raft_inline and raft_cluster."""
         if request.node.get_closest_marker("django_db") is None:
             pytest.fail("getfixturevalue() is too late to create test databases: give this test the django_db marker")
 
@@ -57,7 +57,7 @@ class NoPytestDjango:
 
     @pytest.fixture
     def raft_test_database(self) -> Iterator[None]:
-        """The databases of raft_inline and raft_cluster."""
+        """Refuse real databases for raft_inline and raft_cluster, and stop background work after the test."""
         from raftlog.testing.isolation import stop_background_work
 
         _refuse_real_databases()
@@ -67,7 +67,10 @@ class NoPytestDjango:
 
 @pytest.fixture(scope="session")
 def raft_database_setup(django_db_setup: None) -> None:
-    """A project may override django_db_setup. The wide scope puts this check before the fixture that flushes."""
+    """Refuse to run the tests against real databases.
+
+    A project may override django_db_setup. The wide scope puts this check before the fixture that flushes.
+    """
     _refuse_real_databases()
 
 

@@ -28,7 +28,10 @@ def invalidate(alias: str) -> None:
 
 @contextmanager
 def using_clock(time: Callable[[], float]) -> Iterator[None]:
-    """A result is valid unless its table was written at a later time, so on a frozen clock it would never expire."""
+    """Make django-cachalot read the clock `time` inside the block.
+
+    A cached result is valid unless its table was written at a later time, so on a frozen clock it would never expire.
+    """
     with ExitStack() as stack:
         if apps.is_installed("cachalot"):
             stack.enter_context(mock.patch("cachalot.monkey_patch.time", time))

@@ -236,7 +236,7 @@ class RaftCluster:
     # Comparing
 
     def wait_applied(self, *names: str, timeout: float | timedelta = 10.0) -> int:
-        """Wait until the hooks of commands have run and the nodes have applied all entries. Returns the last index.
+        """Wait until the hooks of commands have run and the nodes have applied all entries. Return the last index.
 
         Args:
             *names: The nodes to wait for. Defaults to all that are running and not paused. During a partition, name

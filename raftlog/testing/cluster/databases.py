@@ -70,13 +70,13 @@ class NodeDatabases:
         clear_caches(self.alias)
 
     def node_here(self) -> str:
-        """The node whose database this thread is connected to."""
+        """Return the node whose database this thread is connected to."""
         node: str = connections[self.alias].raft_node  # type: ignore[attr-defined]
         return node
 
     @contextmanager
     def on(self, node: str) -> Iterator[None]:
-        """Inside the block, this thread works on the host of `node`."""
+        """Make this thread work on the host of `node` inside the block."""
         before = connections[self.alias]
         self._switch_to(node)
         self._here.depth += 1
@@ -119,7 +119,7 @@ class NodeDatabases:
 
 
 def make_wrapper(alias: str, engine: str, path: Path) -> BaseDatabaseWrapper:
-    """A connection to the SQLite file at `path`, with the OPTIONS of the project's own SQLite database."""
+    """Return a connection to the SQLite file at `path`, with the OPTIONS of the project's own SQLite database."""
     settings = connections.settings[alias]
     options = settings["OPTIONS"] if settings["ENGINE"] in (STOCK, REPLICATED) else {}
     made = {**settings, "ENGINE": engine, "NAME": str(path), "OPTIONS": options}
@@ -152,7 +152,7 @@ def redirected(alias: str, path: Path) -> Iterator[Any]:
 
 @cache
 def migrated(alias: str) -> bytes:
-    """The content of a SQLite file with the project's migrated tables."""
+    """Return the content of a SQLite file with the project's migrated tables."""
     with temporary_directory() as directory:
         with redirected(alias, directory / "template"):
             call_command("migrate", database=alias, run_syncdb=True, interactive=False, verbosity=0)

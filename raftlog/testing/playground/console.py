@@ -22,7 +22,10 @@ LISTEN_TIMEOUT: Final = 60.0  # seconds for which `start` waits
 
 
 class Console(cmd.Cmd):
-    """The docstring of each do_ method is its help. Use it on the main thread."""
+    """Reads and runs the playground's commands. The docstring of each do_ method is its help.
+
+    Use it on the main thread.
+    """
 
     doc_header = "Commands (type help COMMAND):"
 
@@ -32,7 +35,10 @@ class Console(cmd.Cmd):
         self._subcommands = sorted(subcommands)
 
     def run(self, summaries: Iterable[str]) -> None:
-        """Return after `quit`, or after Ctrl-D on a terminal. Without one, only a signal ends the playground."""
+        """Read and run commands until `quit`, or until Ctrl-D on a terminal.
+
+        Without a terminal, the end of the input does not end the playground, and only a signal does.
+        """
         self._terminal.print("   ".join(f"{node.node_id}: {node.http_address}/" for node in self._cluster))
         self._terminal.print(
             f"Type `help` for the commands. In another terminal, use {directory.NAME}/a like manage.py."
@@ -87,14 +93,14 @@ class Console(cmd.Cmd):
         return True
 
     def default(self, line: str) -> None:
-        """A hint can be pasted as it is."""
+        """Run a line that begins with a node's script as an `on` command, so that a hint can be pasted as it is."""
         prefix = f"{directory.NAME}/"
         if not line.startswith(prefix):
             raise CommandError(f"There is no command {line.split()[0]!r}. Type `help` to list them.")
         self.do_on(line.removeprefix(prefix))
 
     def emptyline(self) -> bool:
-        """Cmd would repeat the last command."""
+        """Do nothing for an empty line. By default, Cmd would repeat the last command."""
         return False
 
     def _manage(self, node: NodeProcess, arguments: list[str]) -> None:

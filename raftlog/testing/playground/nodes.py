@@ -29,7 +29,7 @@ class Nodes:
     """A context manager, which kills the processes at its end. Start them only from the main thread."""
 
     def __init__(self, directory: Path, count: int, first_port: int) -> None:
-        """Raises CommandError if a port is in use."""
+        """Prepare the plan and `count` nodes, without starting them. Raises CommandError if a port is in use."""
         replicated, data = project.replicated_alias(), directory / "data"
         databases = {
             alias: "" if first == replicated else f"{data}/{first}.sqlite3"
@@ -57,7 +57,7 @@ class Nodes:
         return self
 
     def __exit__(self, *exc_info: object) -> None:
-        """Nothing here is worth an orderly shutdown."""
+        """Kill all processes, because nothing in a playground is worth an orderly shutdown."""
         if self._observer is not None:
             with suppress(OSError), self._observer:
                 self._observer.kill()

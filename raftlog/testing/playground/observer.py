@@ -32,7 +32,10 @@ TIMEOUT: Final = 1.0  # seconds for each node's answer
 
 
 def main() -> None:
-    """Write DONE after the adoption, read a line once the nodes run, and write DONE again when they are added."""
+    """Form the playground's cluster, and then report its status.
+
+    This writes DONE after the adoption, reads a line once the nodes run, and writes DONE again when they are added.
+    """
     plan = Plan.of_this_process()
     _refuse_real_settings(plan)
     settings = current_settings()
@@ -59,7 +62,10 @@ def _say(line: str) -> None:
 
 
 def _refuse_real_settings(plan: Plan) -> None:
-    """A manage.py may assign DJANGO_SETTINGS_MODULE, and a package may replace django.conf.settings."""
+    """Raise CommandError if this process has the project's real settings instead of the playground's.
+
+    A manage.py may assign DJANGO_SETTINGS_MODULE, and a package may replace django.conf.settings.
+    """
     files = [str(connections[alias].settings_dict["NAME"]) for alias in plan.databases]
     if not all(file.startswith(plan.directory + os.sep) for file in files) or current_settings().cluster != CLUSTER:
         raise CommandError(
@@ -69,7 +75,10 @@ def _refuse_real_settings(plan: Plan) -> None:
 
 
 def _migration_notes(plan: Plan, settings: Settings) -> list[str]:
-    """Like runserver, this only warns, because a migration is worth trying on a cluster."""
+    """Return a warning for each copied database that has unapplied migrations.
+
+    Like runserver, this only warns, because a migration is worth trying on a cluster.
+    """
     aliases = [alias for alias, shared_file in plan.databases.items() if shared_file or alias == settings.database]
     return [
         f"The copy of DATABASES[{alias!r}] has {len(names)} unapplied migration(s), such as {names[0]}. "

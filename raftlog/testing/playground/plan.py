@@ -30,5 +30,5 @@ class Plan(msgspec.Struct, frozen=True):
         return f"ws://127.0.0.1:{self.port_of(node_id)}"
 
     def script_of(self, node_id: str) -> Path:
-        """The script that takes the place of `python manage.py` on this node."""
+        """Return the path of the script that takes the place of `python manage.py` on this node."""
         return Path(self.directory, node_id)

@@ -79,7 +79,10 @@ def real_services() -> Iterator[str]:
 
 
 def _storages() -> Iterator[str]:
-    """Include a directory that is still empty, because the real site may receive an upload at any time."""
+    """Yield a description of each file storage that the nodes would really use.
+
+    A directory that is still empty counts too, because the real site may receive an upload at any time.
+    """
     replaced = ("staticfiles", kept_options().get("BACKUP_STORAGE"))
     fields = [each for model in apps.get_models() for each in model._meta.local_fields if isinstance(each, FileField)]
     uses_default = any(issubclass(type(field.storage), DefaultStorage) for field in fields)

@@ -45,7 +45,10 @@ def _local_services(found: dict[str, Any], plan: Plan, backup_alias: str | None)
 
 
 def _plain_http(found: dict[str, Any]) -> dict[str, Any]:
-    """Cookies keep their names, and a browser sends them to every port, so one login serves all nodes."""
+    """Return the settings that let the nodes serve the site over plain HTTP on this machine.
+
+    Cookies keep their names, and a browser sends them to every port, so one login serves all nodes.
+    """
     plain = {
         "DEBUG": True,  # `raft run` then serves the static files
         "ALLOWED_HOSTS": [*found.get("ALLOWED_HOSTS", ()), "127.0.0.1", ".localhost"],

@@ -18,7 +18,7 @@ _ERASE_LINE: Final = "\r\x1b[K"
 
 
 class Terminal:
-    """Thread-safe."""
+    """Writes lines to the terminal, and reads commands from it. Thread-safe."""
 
     def __init__(self) -> None:
         self.is_interactive = sys.stdin.isatty() and sys.stdout.isatty()
