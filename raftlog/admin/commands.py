@@ -85,7 +85,10 @@ def _has_calls(payload: bytes, is_rejected: bool) -> bool:
 
 
 def signature_text(command: CommandFunction, *, shows_defaults: bool) -> str:
-    """For example "(item_id: int, quantity: int = 1) → Order". A default is an argument's value (rule: secrets)."""
+    """Return a command's signature, for example "(item_id: int, quantity: int = 1) → Order".
+
+    A default is an argument's value, so it appears only with `shows_defaults` (rule: secrets).
+    """
     parameters = []
     signature = signature_of(command.function)  # forward references are defined by now
     for name in command.arguments.parameters:
@@ -99,7 +102,10 @@ def signature_text(command: CommandFunction, *, shows_defaults: bool) -> str:
 
 
 def _default_text(command: CommandFunction, parameter: inspect.Parameter) -> str:
-    """Show the value in the form that it would have in the log, where secret fields can be found by their names."""
+    """Return a parameter's default as text, without its secrets.
+
+    The value is shown in the form that it would have in the log, where secret fields can be found by their names.
+    """
     try:
         value = named.plain(codec.decode(codec.encode(parameter.default)))
     except codec.CannotEncode:
@@ -112,7 +118,7 @@ def _type_text(annotation: Any) -> str:
 
 
 def duration_text(low: float, high: float) -> str:
-    """For example "2–5 ms"."""
+    """Format a range of seconds, for example as "2–5 ms"."""
     if high == math.inf:
         return f"over {low:g} s"
     return f"{low:g}–{high:g} s" if high >= 1 else f"{low * 1000:g}–{high * 1000:g} ms"

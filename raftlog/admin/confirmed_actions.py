@@ -31,7 +31,10 @@ CONFIRMED_ROWS: Final = 20  # that the confirmation page names
 
 
 class ConfirmedActionsAdmin(ReadOnlyAdmin):
-    """Django's own page for deleting would report success even if a call has run meanwhile."""
+    """A ModelAdmin whose rows can be changed only through actions that ask for confirmation.
+
+    Django's own page for deleting would report success even if a call has run meanwhile.
+    """
 
     change_list_template = "admin/raftlog/change_list.html"
     sortable_by = ()
@@ -43,7 +46,10 @@ class ConfirmedActionsAdmin(ReadOnlyAdmin):
         js = ("raftlog/english.js", "raftlog/submit_once.js", "raftlog/labelled_cells.js")
 
     def get_urls(self) -> list[URLPattern]:
-        """With ATOMIC_REQUESTS, an action would have read first, and could not wait for the running call."""
+        """Return the admin's URLs, with each view exempt from ATOMIC_REQUESTS.
+
+        With ATOMIC_REQUESTS, an action would have read first, and could not wait for the running call.
+        """
         patterns = super().get_urls()
         for pattern in patterns:
             for alias in connections:
@@ -81,7 +87,10 @@ class ConfirmedActionsAdmin(ReadOnlyAdmin):
             self.report(request, text, level)
 
     def response_action(self, request: HttpRequest, *args: Any, **kwargs: Any) -> Any:
-        """The leader's release may let the running call take longer than this one's, by which an action waits."""
+        """Run an action, and show an error message if a running command keeps it from finishing.
+
+        An action waits for as long as this release lets a call run, but the leader's release may allow longer.
+        """
         try:
             return super().response_action(request, *args, **kwargs)
         except DatabaseLocked, TransactionConflict:
@@ -93,7 +102,7 @@ class ConfirmedActionsAdmin(ReadOnlyAdmin):
         return self.has_view_permission(request) and admin.ModelAdmin.has_delete_permission(self, request)
 
     def has_run_permission(self, request: HttpRequest) -> bool:
-        """The model's change permission allows running or pausing."""
+        """Return whether the user may run or pause, which takes the model's change permission."""
         return self.has_view_permission(request) and admin.ModelAdmin.has_change_permission(self, request)
 
     def log_each(self, request: HttpRequest, queryset: QuerySet[Any], text: str) -> None:

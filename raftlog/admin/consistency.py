@@ -119,7 +119,10 @@ def why_outdated(comparison: RowComparison, report: ClusterReport) -> str:
 
 
 def hashes(report: ClusterReport) -> dict[str, Any]:
-    """The last entry at which each peer had the same running hash as this host's node."""
+    """Return the page's data on running hashes.
+
+    For each peer, this has the last entry at which it had the same running hash as this host's node.
+    """
     try:
         status = fetch_status(current_settings())
     except (RaftlogError, OSError) as error:

@@ -56,7 +56,7 @@ def state_of(row: MemberReport) -> str:
 
 
 def label_of(row: MemberReport, report: ClusterReport) -> str:
-    """The text below the node's name."""
+    """Return the text below the node's name."""
     if row.up and not row.reachable:
         return "the only member"
     if row.reachable and row.kind in ("learner", "joining", "leaving", "waiting") and not has_diverged(row, report):

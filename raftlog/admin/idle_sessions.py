@@ -29,7 +29,10 @@ def without_extending_session(view: Callable[..., HttpResponseBase]) -> Callable
 
 
 def _discard_session_changes(request: HttpRequest) -> None:
-    """Also discards what middleware writes to the session, such as the time of the last request."""
+    """Keep the request from saving its session or renewing the session's cookie.
+
+    This also discards what middleware writes to the session, such as the time of the last request.
+    """
     session: Any = getattr(request, "session", None)
     # A logout or a new key must reach the browser.
     if session is None or session.session_key != request.COOKIES.get(settings.SESSION_COOKIE_NAME):

@@ -59,11 +59,11 @@ REFUSED: Final = (
 
 
 class MakePageKey(NodeRequest[str], frozen=True, tag="make_page_key"):
-    """The answer is the key of a new link."""
+    """Asks a node for the key of a new link."""
 
 
 class UsePageKey(NodeRequest[bool], frozen=True, tag="use_page_key"):
-    """The answer says whether the link may be opened. This request consumes the key."""
+    """Asks a node whether a link may be opened. This request consumes the key."""
 
     key: str
 
@@ -100,7 +100,7 @@ class LinkedPages:
             return bool(found) and self._until.pop(found[0]) > clock.monotonic()
 
     def beside(self, application: Any) -> Any:
-        """`application`, with these pages in front of it."""
+        """Return an ASGI application that serves these pages, and passes all other requests to `application`."""
 
         async def serve(scope: dict[str, Any], receive: Any, send: Any) -> None:
             is_ours = scope["type"] == "http" and path_of(scope).startswith(PATH)

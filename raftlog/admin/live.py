@@ -66,7 +66,10 @@ class LiveConsumer(AsyncConsumer):  # type: ignore[misc]
             await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _next_ticket(self, receive: Any) -> Ticket | None:
-        """Return None if the browser has left, or else after closing the WebSocket."""
+        """Wait for the browser's next ticket and return it, or return None if the browser has left.
+
+        If no valid ticket arrives in time, close the WebSocket and return None.
+        """
         with contextlib.suppress(TimeoutError):
             message = await asyncio.wait_for(receive(), tickets.LIFETIME)
             if message["type"] == "websocket.disconnect":

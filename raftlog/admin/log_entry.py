@@ -125,7 +125,10 @@ def application_of(settings: Settings, item: dict[str, Any]) -> tuple[datetime.d
 
 
 def explanation_of(result: ApplyResult | None, visible: Visibility) -> str:
-    """The database's own message may quote a value. raftlog words all other reasons itself."""
+    """Return the reason for an apply result, as far as the viewer may see it.
+
+    The database's own message may quote a value. raftlog words all other reasons itself.
+    """
     if result is None:
         return ""
     if result.kind is not ApplyStatus.REFUSED:

@@ -105,7 +105,10 @@ class LogFilter:
 
     @property
     def reads_values(self) -> bool:
-        """Whether matches() must not get a hidden row. Without words, it hides the one row that it compares."""
+        """Whether the filter searches values, so that hidden rows must be removed before matches() sees them.
+
+        Without search words, matches() compares only one row, and hides that itself.
+        """
         return bool(self._search.words)
 
     @property
@@ -193,7 +196,7 @@ class LogFilter:
 
 
 def is_bookkeeping(item: dict[str, Any]) -> bool:
-    """Whether a call or a transaction is Django's or raftlog's own, or is a second copy of an entry."""
+    """Return whether a call or a transaction is Django's or raftlog's own, or is a second copy of an entry."""
     if item.get("reason") == DUPLICATE:
         return True
     if "command" in item:

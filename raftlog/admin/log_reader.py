@@ -27,7 +27,11 @@ EXPECTED: Final = "expected"  # the admin's outcome of a call that has raised an
 
 
 class PublicReader(RedactingReader):
-    """Also hides rows before a search sees them, and gives an expected exception an outcome of its own."""
+    """A log reader for one member of the staff.
+
+    Unlike its base class, it hides rows before a search sees them, and gives an expected exception an outcome of its
+    own.
+    """
 
     def __init__(
         self,

@@ -20,7 +20,7 @@ def rows_of(model: type[Model], key: str) -> dict[type[Model], str]:
 
 
 def _linked_key(model: type[Model], key: str, column: str) -> object:
-    """Return None if the object is gone."""
+    """Return the value of `column` in the object with this primary key, or None if the object is gone."""
     try:
         return model._base_manager.filter(pk=key).values_list(column, flat=True).first()
     except (DatabaseError, *CONVERSION_ERRORS):

@@ -49,7 +49,7 @@ DJANGO_BOOKKEEPING_TABLES: Final = frozenset(
 
 
 def is_own_model(model: type[Model]) -> bool:
-    """Whether a model belongs to raftlog or to one of its optional parts."""
+    """Return whether a model belongs to raftlog or to one of its optional parts."""
     return model._meta.app_label in ("raftlog", *(app.label for app in parts.installed_apps()))
 
 
@@ -74,13 +74,16 @@ def admin_url(request: HttpRequest, model: type[Model], key: str) -> str:
 
 
 def changes_sentence(changes: Iterable[dict[str, Any]]) -> str:
-    """For example "Changed accounts 1 and 2 and added transfer 17.", or "" if no rows have changed."""
+    """Describe changes in a sentence, or return "" if no rows have changed.
+
+    An example is "Changed accounts 1 and 2 and added transfer 17."
+    """
     phrases = [f"{verb} {_objects(table, group)}" for (verb, table), group in _grouped(changes).items()]
     return f"{capfirst(_enumerated(phrases))}." if phrases else ""
 
 
 def _enumerated(words: list[str]) -> str:
-    """For example "1, 2 and 3"."""
+    """Join words as in "1, 2 and 3"."""
     return f"{', '.join(words[:-1])} and {words[-1]}" if len(words) > 1 else "".join(words)
 
 
@@ -133,7 +136,7 @@ def _objects(table: str, changes: list[dict[str, Any]]) -> str:
 
 
 def object_name(change: dict[str, Any]) -> str:
-    """For example "Account 3"."""
+    """Return the name of a changed object, for example "Account 3"."""
     return str(capfirst(_objects(change["table"], [change])))
 
 
@@ -149,14 +152,14 @@ def listed_values(item: dict[str, Any], display: FieldDisplay) -> list[dict[str,
 
 
 def call_text(call: dict[str, Any]) -> str:
-    """For example "shop.buy(item_id=3)"."""
+    """Return a call as text, for example "shop.buy(item_id=3)"."""
     given = readable(call["arguments"])
     arguments = "…" if given is None else ", ".join(f"{name}={shorten(value)}" for name, value in given.items())
     return f"{call['command']}({arguments})"
 
 
 def ending_of(call: dict[str, Any]) -> str:
-    """For example "returned 17" or "raised OutOfStock: 0 left"."""
+    """Return how a call ended, for example "returned 17" or "raised OutOfStock: 0 left"."""
     if "exception" in call:
         name = call["exception"].rpartition(".")[2]
         return f"raised {name}: {call['message']}" if call["message"] else f"raised {name}"
@@ -164,7 +167,10 @@ def ending_of(call: dict[str, Any]) -> str:
 
 
 def worded(item: dict[str, Any], names: dict[str, str]) -> dict[str, Any]:
-    """Return what both pages show of a call or an entry. `names` is the result of user_names()."""
+    """Return the texts that the list and an entry's own page show of a call or an entry.
+
+    `names` is the result of user_names().
+    """
     is_call = "command" in item
     sentence = changes_sentence(item.get("changes", ())) if item["kind"] != "schema" else ""
     if item.get("repeat"):

@@ -15,7 +15,10 @@ TIMEOUT: Final = 1.5  # seconds in which the first request may still take effect
 
 
 def has_taken_effect(action: str, data: dict[str, Any]) -> bool:
-    """Return False if no leader can tell."""
+    """Wait briefly for the leader's status to show the action, and return whether it does.
+
+    Return False if no leader can tell.
+    """
 
     def why_not() -> str:
         leader = Cluster(current_settings(), leader_timeout=TIMEOUT).status
@@ -28,7 +31,10 @@ def has_taken_effect(action: str, data: dict[str, Any]) -> bool:
 
 
 def shows_effect(leader: NodeStatus, action: str, data: dict[str, Any]) -> bool:
-    """Whether the leader's status shows the action as done or, for a node that has to catch up first, as started."""
+    """Return whether the leader's status shows the action as done.
+
+    For a node that has to catch up first, it is enough that the action has started.
+    """
     configuration, node_id = leader.to_configuration(), data["node_id"]
     voters = configuration.goal_voters or configuration.voters
     is_removed = node_id in leader.former_members

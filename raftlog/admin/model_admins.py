@@ -97,7 +97,10 @@ class ModelPages:
         return shown
 
     def _objects(self, admin: ModelAdmin[Any], keys: Collection[Any]) -> dict[str, Model]:
-        """Do what get_object() does for each key, in one query unless the project has overridden that."""
+        """Return the objects that the admin's get_object() finds for these keys, by their keys as text.
+
+        This takes one query unless the project has overridden that method.
+        """
         queryset = admin.get_queryset(self._request)
         if _module_of(admin.get_object) in _UNIFORM_MODULES and type(queryset).get is QuerySet.get:
             instances = list(queryset.filter(pk__in=keys))
@@ -112,7 +115,10 @@ class ModelPages:
         return objects
 
     def _fields_of_object(self, admin: ModelAdmin[Any], instance: Model) -> frozenset[str]:
-        """Each answer costs a form class, so an admin that cannot tell objects apart is asked once."""
+        """Return the fields that `admin` shows of this object.
+
+        Each answer costs a form class, so an admin that cannot tell objects apart is asked once.
+        """
         if _overrides_per_object_method(admin):
             return self._field_names(admin, instance)
         if admin not in self._same_fields:
@@ -150,14 +156,20 @@ class ModelPages:
 
 
 def _form_field_names(admin: Any, request: HttpRequest, instance: Model) -> frozenset[str]:
-    """get_fieldsets() covers `fields` and the form's Meta. A read-only field is shown even if it is excluded."""
+    """Return the names of the fields on the object's change page.
+
+    get_fieldsets() covers `fields` and the form's Meta. A read-only field is shown even if it is excluded.
+    """
     names: frozenset[Any] = frozenset(flatten_fieldsets(admin.get_fieldsets(request, instance)))
     excluded = set(admin.get_exclude(request, instance) or ()) - set(admin.get_readonly_fields(request, instance))
     return names - excluded
 
 
 def _has_url(admin: ModelAdmin[Any]) -> bool:
-    """Apps register their models with the default site, even if the project serves only a site of its own."""
+    """Return whether the project serves this ModelAdmin's change list.
+
+    Apps register their models with the default site, even if the project serves only a site of its own.
+    """
     try:
         reverse(f"{admin.admin_site.name}:{admin.opts.app_label}_{admin.opts.model_name}_changelist")
     except NoReverseMatch:
@@ -170,5 +182,8 @@ def _overrides_per_object_method(admin: ModelAdmin[Any]) -> bool:
 
 
 def _module_of(method: Any) -> str | None:
-    """Not `__module__`, which a decorator copies from the function that it wraps."""
+    """Return the name of the module that defines a method.
+
+    `__module__` would not do, because a decorator copies it from the function that it wraps.
+    """
     return getattr(method, "__globals__", {}).get("__name__")

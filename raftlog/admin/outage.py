@@ -54,7 +54,10 @@ def explain(request: HttpRequest, title: str, detail: str) -> str | None:
 
 
 def _site_of(view: Any) -> AdminSite | None:
-    """The URL's namespace would not do, because a project's own site usually has the name of the default one."""
+    """Return the admin site that a view belongs to, or None.
+
+    The URL's namespace would not do, because a project's own site usually has the name of the default one.
+    """
     owner = getattr(view, "model_admin", view)
     site = getattr(owner, "admin_site", None) or getattr(view, "__self__", None)  # the login page is a plain method
     return site if isinstance(site, AdminSite) else None

@@ -54,7 +54,7 @@ def tell(request: HttpRequest, level: int, text: str) -> None:
 
 
 def path_of(scope: dict[str, Any]) -> str:
-    """The path of an ASGI request without the site's prefix, which some proxies remove and others do not."""
+    """Return the path of an ASGI request without the site's prefix, which some proxies remove and others do not."""
     prefix = (django_settings.FORCE_SCRIPT_NAME or scope.get("root_path", "")).rstrip("/")
     return str(scope["path"]).removeprefix(prefix)
 

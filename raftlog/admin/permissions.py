@@ -10,7 +10,10 @@ from raftlog.operations.inspection.entries import Visibility
 
 
 def visibility_for(access: RowAccess) -> Visibility:
-    """A statement may hold the values of any model, so only superusers see it. visible_rows.py restricts the rows."""
+    """Return which kinds of values the user may see.
+
+    A statement may hold the values of any model, so only superusers see it. visible_rows.py restricts the rows.
+    """
     arguments = may(access.request, "read_arguments")
     return Visibility(arguments=arguments, statements=access.is_superuser, rows_of=lambda table: True)
 

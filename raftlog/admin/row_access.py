@@ -68,11 +68,14 @@ class RowAccess:
             self._grants |= {(model, key): found.get(key, []) for key in rows}
 
     def needs_query(self, model: type[Model], key: str | None) -> bool:
-        """Whether grants() would have to look this row up."""
+        """Return whether grants() would have to look this row up."""
         return key is not None and (model, key) not in self._grants and not self._is_uniform(model)
 
     def shows(self, model: type[Model], key: Any, field_name: str = "") -> bool:
-        """Whether the user may see an object of any model, and if one is named, the present value of this field."""
+        """Return whether the user may see an object of any model.
+
+        If `field_name` is given, the user must also be allowed to see that field's present value.
+        """
         grants = self.grants(model._meta.concrete_model or model, str(key))
         return any(not field_name or field_name in grant.field_names for grant in grants)
 
@@ -105,7 +108,7 @@ class RowAccess:
         return grants
 
     def _has_uniform_grants(self, model: type[Model]) -> bool:
-        """Whether all rows of the model's table have the same grants."""
+        """Return whether all rows of the model's table have the same grants."""
         if model in (IdempotencyKey, ScheduledCall):
             return True
         if owner := _owner_of(model):
@@ -133,7 +136,10 @@ class RowAccess:
         return grants
 
     def _ask_about_relation(self, through: type[Model], keys: list[str]) -> dict[str, list[Grant]]:
-        """A row in the table of a ManyToManyField is a value of that field."""
+        """Return the grants for rows in the table of a ManyToManyField, by key.
+
+        Such a row counts as a value of that field.
+        """
         owner, field, rows = _owner_of(through), _field_of(through), _find(through, keys)
         of_gone_row = [_all_fields(through)] if self.is_superuser else self.grants(through, None)
         grants = {key: of_gone_row for key in keys if key not in rows}
@@ -161,7 +167,10 @@ def _registered_models(model: type[Model]) -> list[type[Model]]:
 
 
 def _covers_table(pages: ModelPages, model: type[Model]) -> bool:
-    """A child model has only some of the rows of its parent's table."""
+    """Return whether these pages show every row of the model's table, and the same fields of each.
+
+    A child model has only some of the rows of its parent's table.
+    """
     return pages.model._meta.concrete_model is model and pages.is_uniform
 
 

@@ -87,16 +87,25 @@ class ScheduledCallAdmin(ConfirmedActionsAdmin):
         return ("key",) if _may_read_arguments(request) else ()
 
     def get_search_results(self, request: HttpRequest, queryset: Calls, search_term: str) -> tuple[Calls, bool]:
-        """Django would split a key at its spaces."""
+        """Find the calls whose key is the whole search term, if the user may read arguments.
+
+        Django's own search would split a key at its spaces.
+        """
         is_search = search_term and _may_read_arguments(request)
         return queryset.filter(key=search_term) if is_search else queryset, False
 
     def lookup_allowed(self, lookup: str, value: str, request: HttpRequest | None = None) -> bool:
-        """A filter in the URL, such as `key__startswith`, would reveal a hidden value character by character."""
+        """Allow only the lookups of the page's two filters.
+
+        Another filter in the URL, such as `key__startswith`, would reveal a hidden value character by character.
+        """
         return lookup in (StateFilter.parameter_name, CommandFilter.parameter_name)
 
     def get_object(self, request: HttpRequest, object_id: str, from_field: str | None = None) -> Any:
-        """Also name the call's user as the Log does, because a column has no request to check permissions with."""
+        """Return the call, with the name of its user as the Log shows it.
+
+        The name is added here, because a column has no request to check permissions with.
+        """
         call: Any = super().get_object(request, object_id, from_field)
         body = _body_of(call) if call is not None and _may_read_arguments(request) else None
         if body is not None and body.actor is not None and body.actor.user:

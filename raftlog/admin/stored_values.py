@@ -62,7 +62,10 @@ def split_by_row(change: dict[str, Any]) -> list[dict[str, Any]]:
 
 
 def _is_conjunction(condition: str) -> bool:
-    """Whether each changed row has passed every test. Otherwise, a key in the condition may be that of another row."""
+    """Return whether a condition joins its tests only with AND, so that each changed row has passed every test.
+
+    Otherwise, a key in the condition may be that of another row.
+    """
     words = set(re.findall(r"\b[A-Z]+\b", condition.replace("IS NOT NULL", "")))
     return words <= {"AND", "IN", "IS", "NULL"}
 
@@ -76,7 +79,10 @@ def key_as_text(model: type[Model], value: Any) -> str | None:
 
 
 def has_one_spelling(field: Any) -> bool:
-    """Whether equal keys have the same text. Otherwise only the database can tell that "1.5" is the row "1.50"."""
+    """Return whether equal keys of this field have the same text.
+
+    Otherwise only the database can tell that "1.5" is the row "1.50".
+    """
     while field.is_relation:
         field = field.target_field
     if isinstance(field, models.IntegerField | models.UUIDField):

@@ -26,7 +26,10 @@ PAGES: Final = [
 
 
 def module_of(name: str) -> Any:
-    """A page's module. It has view(request, context); a live page also has fragment_context(report)."""
+    """Import and return a page's module.
+
+    It has view(request, context); a live page also has fragment_context(report).
+    """
     return import_module(f"raftlog.admin.{name}")
 
 

@@ -106,7 +106,10 @@ def _key_of_difference(model: type[Model], row: dict[str, Any]) -> str | None:
 def _restrict_difference(
     access: RowAccess, model: type[Model], grants: list[Grant], row: dict[str, Any]
 ) -> dict[str, Any]:
-    """A column is hidden on both nodes or on neither, so that the result does not tell whether a hidden one differs."""
+    """Return a row that differs between two nodes, with the values that the user may not see omitted.
+
+    A column is hidden on both nodes or on neither, so that the result does not tell whether a hidden one differs.
+    """
     sides = {side: row[side] for side in ("reference", "node") if row[side]}
     hidden = {
         column for values in sides.values() for column in values.keys() - _granted(access, model, grants, values).keys()
@@ -121,7 +124,11 @@ def _restrict_difference(
 def _granted(
     access: RowAccess, model: type[Model], grants: list[Grant], values: dict[str, Any], former: Collection[str] = ()
 ) -> dict[str, Any]:
-    """No admin can be asked about a column that has no field, or whose name may belong to another field by now."""
+    """Return the values of a row that the grants allow.
+
+    Only a superuser sees a column that has no field, or whose name may belong to another field by now, because no admin
+    can be asked about it.
+    """
     fields = {field.column: field for field in model._meta.local_concrete_fields if field.column not in former}
     return {
         column: value
