@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 class SetupModule(Protocol):
     def install(self) -> None:
-        """Called once the apps are ready."""
+        """Install the part's hooks. This is called once the apps are ready."""
 
 
 PART_SETUP: Final = ExtensionPoint[SetupModule]("setup")

@@ -39,7 +39,7 @@ from raftlog.conf import Settings
 
 
 class Part(NamedTuple):
-    """A package, and what asks for it."""
+    """An optional part's package, and the conditions under which a project uses it."""
 
     package: str
     help_group: str = ""  # under which `raft --help` lists its subcommands

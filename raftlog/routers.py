@@ -93,7 +93,10 @@ class ReplicatedRouter:
         return None
 
     def _was_replicated(self, model: type[models.Model]) -> bool:
-        """A migration's historical model has lost its abstract base classes, so it goes where its table was created."""
+        """Return whether a migration's historical model is in the replicated database.
+
+        Such a model has lost its abstract base classes, so it goes where its table was created.
+        """
         belongs = self._belongs(model._meta.app_label, model._meta.model_name, None)
         if belongs is not None:
             return belongs
@@ -101,7 +104,10 @@ class ReplicatedRouter:
         return running is not None and running.alias == current_settings().database
 
     def _refuse_skipped_copy(self, db: str, app_label: str) -> None:
-        """An app looks wholly replicated once its last local model is deleted, but RunPython may need those rows."""
+        """Raise NotSupportedError if a RunPython operation would skip a database that still has tables of the app.
+
+        An app looks wholly replicated once its last local model is deleted, but RunPython may need those rows.
+        """
         running, former = data_migrations.running.get(), former_models.running.get()
         if running is None or former is None or running.alias != db:
             return
@@ -140,7 +146,10 @@ class ReplicatedRouter:
 
 
 def _current_model(app: AppConfig, name: str) -> type[models.Model] | None:
-    """Find one of app.get_models() without listing them, because `migrate` and `flush` ask about each model."""
+    """Return the app's model of this name, or None if app.get_models() would not include it.
+
+    This avoids listing the models, because `migrate` and `flush` ask about each one.
+    """
     model = app.models.get(name.lower())
     return None if model is None or model._meta.auto_created or model._meta.swapped else model
 

@@ -65,7 +65,10 @@ def _wrap(name: str) -> dict[str, Any]:
 
 
 def _change_replaced_settings(name: str, found: dict[str, Any], alias: str) -> None:
-    """Dynaconf puts its own object in the place of django.conf.settings, which never reads this module."""
+    """Copy raftlog's settings into an object that has replaced django.conf.settings.
+
+    Dynaconf puts its own object in the place of django.conf.settings, which never reads this module.
+    """
     settings = sys.modules["django.conf"].settings
     if type(settings) is LazySettings:
         return
@@ -87,7 +90,7 @@ def _change_replaced_settings(name: str, found: dict[str, Any], alias: str) -> N
 
 
 def _replicated(engine: str) -> str:
-    """Return the ENGINE that does what `engine` does, and replicates."""
+    """Return the raftlog ENGINE that replaces `engine`. Raises ImproperlyConfigured if it cannot be replicated."""
     if engine in ENGINES or engine in ENGINES.values():
         return ENGINES.get(engine, engine)
     try:
