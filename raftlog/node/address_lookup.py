@@ -20,7 +20,7 @@ INTERVAL: Final = 3.0  # seconds between lookups, while a member is unreachable
 
 
 class GetPeerAddresses(NodeRequest[dict[str, str]], frozen=True, tag="peer_addresses"):
-    """The answer has the address of each peer to which the node is connected."""
+    """Asks for the address of each peer to which the node is connected."""
 
 
 class AddressLookup(Component):

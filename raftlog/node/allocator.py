@@ -14,7 +14,10 @@ _M_ARENA_MAX: Final = -8  # of mallopt(3)
 
 
 def use_few_heaps() -> bool:
-    """Set the limit, before any thread starts. Return False without glibc, or if MALLOC_ARENA_MAX is already set."""
+    """Limit the number of the allocator's heaps, and return whether that has worked.
+
+    Call this before any thread starts. It returns False without glibc, or if MALLOC_ARENA_MAX is already set.
+    """
     if "MALLOC_ARENA_MAX" in os.environ:
         return False
     library = ctypes.CDLL(None)

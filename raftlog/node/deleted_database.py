@@ -13,7 +13,10 @@ FOUNDING_ENTRIES: Final = 2  # a configuration and a no-op, before which a new c
 
 
 def warn_of_deleted_database(settings: Settings, log: RaftLog, last_applied: int) -> None:
-    """With other members, rebuilding the database is what an operator wants, and the advice would be wrong."""
+    """Warn that an empty database will be rebuilt from the log, if this node is the cluster's only member.
+
+    With other members, rebuilding the database is what an operator wants, and the advice would be wrong.
+    """
     if last_applied or log.last_index <= FOUNDING_ENTRIES or log.configuration[1].servers.keys() != {settings.node_id}:
         return
     logger.warning(

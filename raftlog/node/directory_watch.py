@@ -10,7 +10,10 @@ INTERVAL: Final = 2.0  # seconds between checks
 
 
 class DirectoryWatch(Component):
-    """Its thread dies with StorageFailed, which ends the node."""
+    """Checks periodically that the data directory is still in place.
+
+    If it is not, the thread dies with StorageFailed, which ends the node.
+    """
 
     def __init__(self, storage: Storage, node_id: str, on_death: OnDeath) -> None:
         super().__init__(node_id, on_death)

@@ -63,11 +63,18 @@ class DiskSpace(Component):
 
     @CheckOwnSpace.deferred_handler
     def _answer_peer(self, client: object, request: CheckOwnSpace, reply: Reply[str]) -> None:
-        """A peer is answered outside the pool for requests, whose threads may all be waiting for that peer."""
+        """Answer a peer's question about this host's disk space.
+
+        The handler runs outside the thread pool for requests, because all of the pool's threads may be waiting for that
+        peer.
+        """
         reply(self._check_here(request.space))
 
     def check(self, space: RequiredSpace) -> str:
-        """See ports.Proposer.check_space(). A peer that does not answer counts neither for nor against."""
+        """Return why this host or a majority of the voters lacks the space, or "".
+
+        See ports.Proposer.check_space(). A peer that does not answer counts neither for nor against.
+        """
         if reason := self._check_here(space):
             return reason
         voters, peers = set(self._service.state.raft.configuration.voters), self._service.peers

@@ -22,7 +22,7 @@ INTERVAL: Final = 0.2  # seconds between checks, for as long as the cluster's ve
 
 
 class Features(Component):
-    """The monitor protects `_appended`."""
+    """Raises the cluster's feature version while this node leads. The monitor protects `_appended`."""
 
     def __init__(self, service: RaftServer, machine: DatabaseStateMachine) -> None:
         super().__init__(service.state.raft.node_id, service.died)
@@ -37,11 +37,17 @@ class Features(Component):
         return {"feature_version": self._machine.feature_version, "supported_feature_version": features.SUPPORTED}
 
     def hear(self, remote: RemoteHello) -> None:
-        """Call this when a connection to a peer is open, before the peer counts as connected. Thread-safe."""
+        """Record a peer's handshake, which says what feature version it supports.
+
+        Call this when the connection is open, before the peer counts as connected. Thread-safe.
+        """
         self._hellos[remote.node_id] = remote
 
     def on_event(self) -> None:
-        """A new leader checks at once, so that the first calls of a new cluster already get the newest behaviour."""
+        """Wake the thread, so that a new leader checks the members' feature versions at once.
+
+        The first calls of a new cluster then already get the newest behaviour.
+        """
         self.wake()
 
     def forget(self, node_id: str) -> None:
@@ -59,7 +65,10 @@ class Features(Component):
         self.stopping.wait()
 
     def _raise(self, raft: Raft, now: float) -> int:
-        """As the leader, append the entry if it is due. Return the entry's version, or 0. Monitor: held."""
+        """Append an entry that raises the feature version, if this node leads and the members support a higher one.
+
+        Return the entry's version, or 0 if nothing was appended. Monitor: held.
+        """
         if raft.leadership is None or raft.leadership.transfer_to or raft.ineligible:
             return 0
         if raft.configuration_index > raft.commit_index:  # a member that is being removed may yet remain

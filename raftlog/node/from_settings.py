@@ -23,18 +23,21 @@ def raft_settings(settings: Settings) -> RaftSettings:
 
 
 def first_members(settings: Settings) -> Configuration:
-    """The configuration in which an empty node may take part in the first election (rule: first election)."""
+    """Return the configuration in which an empty node may take part in the first election (rule: first election)."""
     servers = {node_id: Server(address) for node_id, address in settings.members.items()}
     return Configuration("", servers, tuple(sorted(servers)))
 
 
 def first_peers(settings: Settings, log: RaftLog) -> list[str]:
-    """The peers to connect to before a configuration is known. A node that waits to be added connects to none."""
+    """Return the peers to connect to before a configuration is known.
+
+    A node that waits to be added connects to none.
+    """
     if log.configurations or settings.node_id not in settings.members:
         return []
     return [node_id for node_id in settings.members if node_id != settings.node_id]
 
 
 def vendor_of(settings: Settings) -> str:
-    """It must match on all nodes, because one vendor cannot read another's rows."""
+    """Return the replicated database's vendor, which must match on all nodes because one cannot read another's rows."""
     return connections[settings.database].vendor

@@ -55,7 +55,10 @@ class Batch(NamedTuple):
 
 
 class EventHistory:
-    """Thread-safe. The event thread records events, and the state-machine thread records outcomes."""
+    """Remembers the node's recent election events and the outcomes of its recent entries.
+
+    Thread-safe. The event thread records events, and the state-machine thread records outcomes.
+    """
 
     def __init__(self, node_id: str) -> None:
         # Called after each event, so that pages show it at once. run_node() sets it.

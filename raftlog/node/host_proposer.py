@@ -265,7 +265,7 @@ class HostProposer(Proposer):
         return not self._client.may_block() or not self.is_alone()
 
     def report_waits(self, report: ProcessReport) -> Causes:
-        """See waits.Reporter."""
+        """Send this process's waits to the node, and return their causes. See waits.Reporter."""
         try:
             return self._client.send(ReportWaits(report), REPORT_TIMEOUT)
         except NodeUnavailable, RequestFailed:
@@ -368,7 +368,7 @@ class HostProposer(Proposer):
         return True
 
     def _refuse_to_become(self, error: NodeUnavailable) -> None:
-        """Raises NodeUnavailable if this process must not become the node."""
+        """Raise NodeUnavailable if this process must not become the node."""
         settings = self.settings
         if self._failure:
             raise NodeUnavailable(
@@ -424,7 +424,7 @@ class HostProposer(Proposer):
         return node if node.start_or_wait(self._keep_waiting, self._refuse_several_voters) else None
 
     def _refuse_several_voters(self, raft: Raft) -> None:
-        """Raises NodeUnavailable if the log says that the cluster has other voters."""
+        """Raise NodeUnavailable unless the log says that this node is the cluster's only voter."""
         voters = raft.configuration.all_voters
         if voters != {raft.node_id}:
             several = f"the cluster's voters are {', '.join(sorted(voters))}" if voters else "it has joined no cluster"

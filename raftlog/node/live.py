@@ -40,7 +40,7 @@ _own_layer = cache(InMemoryChannelLayer)
 
 
 def layer() -> Any:
-    """The project's channel layer, or one in this process's memory."""
+    """Return the project's channel layer, or one in this process's memory."""
     return get_channel_layer() or _own_layer()
 
 

@@ -19,7 +19,7 @@ def note_database(settings: Settings) -> None:
 
 
 def note_first_members(storage: Storage, settings: Settings) -> None:
-    """Before the node starts, record whether it is about to create a cluster by itself. Raises OSError."""
+    """Record whether the node is about to create a cluster by itself. Call this before it starts. Raises OSError."""
     if storage.log.last_index:
         return
     if settings.members.keys() == {settings.node_id}:

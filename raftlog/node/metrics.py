@@ -142,7 +142,7 @@ def _of_schedules(status: NodeStatus) -> Iterator[Metric]:
 
 
 def of_cluster(report: ClusterReport) -> Iterator[Metric]:
-    """The conditions of `raft status`, as this node sees them."""
+    """Yield the metrics of the whole cluster, such as the conditions of `raft status`, as this node sees them."""
     yield GaugeMetricFamily("raftlog_voters_up", "Voters that are reachable and healthy.", report.voters_up)
     found = {(each.name, each.node_id): 1 for each in report.conditions}
     yield _gauges("raftlog_condition", "1 for each condition that `raft status` reports.", ["condition", "peer"], found)
@@ -154,7 +154,10 @@ def of_cluster(report: ClusterReport) -> Iterator[Metric]:
 
 
 def _labelled(kind: Any, name: str, text: str, labels: list[str], values: Mapping[Any, float | None]) -> Metric:
-    """`values` is keyed by the single label's value, or by a tuple of label values. None values are omitted."""
+    """Return a metric family of the class `kind`, with a sample for each of `values`.
+
+    `values` is keyed by the single label's value, or by a tuple of label values. None values are omitted.
+    """
     family = kind(name, text, labels=labels)
     for key, value in values.items():
         if value is not None:

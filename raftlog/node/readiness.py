@@ -62,7 +62,10 @@ def reasons_in(status: NodeStatus) -> list[NotReadyReason]:
 
 
 def _cannot_commit(status: NodeStatus) -> list[NotReadyReason]:
-    """If no host can commit, all stay in service, because they can still answer the requests that only read."""
+    """Return a reason not to be ready if this host cannot commit on the primary, although other hosts can.
+
+    If no host can commit, all stay in service, because they can still answer the requests that only read.
+    """
     failure = status.commit_failure
     if failure is None or not failure.others_can_commit:
         return []
@@ -72,7 +75,10 @@ def _cannot_commit(status: NodeStatus) -> list[NotReadyReason]:
 
 
 class Readiness(Component):
-    """The marker in the data directory decides whether the host is drained, so that this state survives a restart."""
+    """Decides whether this host is ready for requests, and whether its node is live.
+
+    A marker in the data directory says whether the host is drained, so that this state survives a restart.
+    """
 
     def __init__(self, settings: Settings, service: RaftServer, send: SendToPeer) -> None:
         super().__init__(settings.node_id, service.died)
@@ -164,7 +170,10 @@ class Readiness(Component):
         return []
 
     def _is_excused(self, reasons: list[NotReadyReason], status: NodeStatus) -> bool:
-        """Whether the cause is a full disk or a long entry, and no other host is better."""
+        """Return whether this host stays ready although a check has failed.
+
+        It does if the cause is a full disk or a long entry, and no other host is better.
+        """
         state = self._service.state
         own = self.host_condition(status)
         is_applying = reasons[0].name == READ_NOT_CONFIRMED and state.apply_pace.began_at < inf
@@ -187,7 +196,7 @@ class Readiness(Component):
         return {asked[each]: each.result() for each in answers}
 
     def host_condition(self, status: NodeStatus) -> HostCondition:
-        """Monitor: takes it."""
+        """Return this host's condition, for comparison with those of the other hosts. Monitor: takes it."""
         state = self._service.state
         with state.monitor:
             raft = state.raft
@@ -215,7 +224,10 @@ class Readiness(Component):
         return state.raft.extension.for_slow_disks(state.monitor.monotonic())
 
     def _is_in_contact(self) -> bool:
-        """Whether the leader or, on the leader, a majority is still sending, as it does even during a sync."""
+        """Return whether this node still hears from the leader or, if it is the leader, from a majority.
+
+        Nodes keep sending even while they sync their disks.
+        """
         state, raft = self._service.state, self._service.state.raft
         since = state.monitor.monotonic() - max(READ_TIMEOUT, raft.settings.election_timeout)
         if raft.leader_id != self._node_id:

@@ -11,7 +11,10 @@ from raftlog.operations.status.migrations import describe_unapplied, unapplied_m
 
 
 def before_serving() -> None:
-    """Django itself checks the migrations of the default database."""
+    """Print a notice if the replicated database has unapplied migrations.
+
+    Nothing is printed for `default`, whose migrations Django checks itself.
+    """
     alias = _replicated_alias()
     if alias is None or alias == DEFAULT_DB_ALIAS:
         return
@@ -21,7 +24,7 @@ def before_serving() -> None:
 
 
 def _replicated_alias() -> str | None:
-    """Return None in a test, and if the settings are wrong, which a system check reports."""
+    """Return the replicated alias, or None in a test or if the settings are wrong, which a system check reports."""
     try:
         alias = current_settings().database
     except SettingsError:

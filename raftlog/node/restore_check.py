@@ -44,7 +44,7 @@ class RestoreCheck(Component):
     """Looks for a restore over another voter, and tells other nodes which data directories this one has replaced."""
 
     def __init__(self, settings: Settings, service: RaftServer, storage: Storage) -> None:
-        """Raises the same errors as load_restores()."""
+        """Load the restores that this node has already found. Raises the same errors as load_restores()."""
         super().__init__(settings.node_id, service.died)
         self._settings = settings
         self._service = service
@@ -59,7 +59,10 @@ class RestoreCheck(Component):
         return ReplacedIncarnations(metadata.cluster_id, metadata.replaced_incarnations)
 
     def check_before_start(self) -> None:
-        """Check before Raft's threads start, or the old members could elect a leader and accept a write first."""
+        """Stop serving if a restore has replaced this node's cluster.
+
+        Call this before Raft's threads start, or the old members could elect a leader and accept a write first.
+        """
         if found := self._recorded() or self._find(PEER_TIMEOUT):
             self._service.state.stop_serving(found.as_problem())
             self._record(found)

@@ -30,7 +30,7 @@ class GetHostCondition(NodeRequest[HostCondition], frozen=True, tag="host_condit
 
 
 def affects_all_hosts(configuration: Configuration, hosts: Mapping[str, HostCondition], missing_index: int) -> bool:
-    """Whether a majority has the trouble, and no other host could take the requests.
+    """Return whether a majority has a full disk or lacks an entry, and no other host could take the requests.
 
     A node that is cut off hears of no better host either, which is why the majority must have answered.
 

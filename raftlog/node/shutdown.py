@@ -29,7 +29,10 @@ DESCRIPTIONS: Final = {
 
 
 class GracefulShutdown:
-    """`is_cancelled` returns whether to stop waiting. Monitor: takes it."""
+    """Waits for this host's open work before the node stops.
+
+    `is_cancelled` returns whether to stop waiting. Monitor: takes it.
+    """
 
     def __init__(self, settings: Settings, state: ConsensusState, is_cancelled: Callable[[], bool]) -> None:
         self._settings = settings

@@ -82,7 +82,7 @@ def node_status(server: RaftServer, threads: Iterable[NodeThread] = ()) -> NodeS
 
 
 def _problems(state: ConsensusState) -> Iterator[Problem]:
-    """The caller must hold the monitor."""
+    """Yield the problems of the node's disk, log and Raft state. The caller must hold the monitor."""
     raft = state.raft
     if state.disk_full:
         yield Problem(ProblemCode.DISK_FULL, f"the disk is full: {state.disk_full}")
@@ -145,7 +145,7 @@ def _write_lock(state: ConsensusState, now: float) -> WriteLockStatus:
 
 
 def _temporary_learners(raft: Raft, now: float) -> dict[str, TemporaryLearnerStatus]:
-    """The caller must hold the monitor."""
+    """Return the status of each temporary learner, by node ID. The caller must hold the monitor."""
     learners = {}
     for node_id, server in sorted(raft.configuration.temporary_learners.items()):
         learners[node_id] = status = TemporaryLearnerStatus(address=server.address)
@@ -157,7 +157,10 @@ def _temporary_learners(raft: Raft, now: float) -> dict[str, TemporaryLearnerSta
 
 
 def _missing_entries(raft: Raft, progress: Progress) -> int | None:
-    """A new leader starts with a match_index of 0, and so cannot tell until the follower has responded."""
+    """Return how many of the leader's entries a follower lacks, or None if that is unknown.
+
+    A new leader starts with a match_index of 0, and so cannot tell until the follower has responded.
+    """
     is_known = progress.match_index > 0 or progress.acked_round > 0
     return raft.log.last_index - progress.match_index if is_known else None
 

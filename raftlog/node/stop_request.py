@@ -4,7 +4,10 @@ import threading
 
 
 class StopRequest:
-    """Signal handlers and the release thread call the methods. Any thread may read the fields."""
+    """Records that the node has been asked to stop or to restart.
+
+    Signal handlers and the release thread call the methods. Any thread may read the fields.
+    """
 
     def __init__(self) -> None:
         self.asked = threading.Event()

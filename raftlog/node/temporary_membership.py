@@ -55,7 +55,10 @@ class FindLeader(NodeRequest[KnownLeader], frozen=True, tag="find_leader"):
 
 
 class JoinTemporarily(NodeRequest[str], frozen=True, kw_only=True, tag="join_temporarily"):
-    """The answer says why the leader cannot connect to the learner, or is "" if it can or has not tried yet."""
+    """Asks the leader to add a temporary learner.
+
+    The answer says why the leader cannot connect to the learner, or is "" if it can or has not tried yet.
+    """
 
     node_id: str
     address: str
@@ -65,7 +68,7 @@ class JoinTemporarily(NodeRequest[str], frozen=True, kw_only=True, tag="join_tem
 
 
 class EndTemporaryMembership(NodeRequest[bool], frozen=True, tag="leave_temporarily"):
-    """The answer says whether the removal of the temporary learner is committed."""
+    """Asks the leader to remove a temporary learner. The answer says whether the removal is committed."""
 
     node_id: str
 
@@ -238,7 +241,10 @@ class TemporaryMembership(Component):
         raise RaftlogError(f"no member knows a leader ({found})")
 
     def _is_replaced(self, own_id: str, foreign: dict[str, str]) -> bool:
-        """Call this if no member knows a leader of this node's cluster. `foreign` maps addresses to other clusters.
+        """Return whether another cluster has replaced this learner's.
+
+        Call this if no member knows a leader of this node's cluster. `foreign` maps addresses to the IDs of other
+        clusters.
 
         A recovered or restored cluster begins with one member, and may never get a majority of MEMBERS.
         """

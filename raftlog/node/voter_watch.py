@@ -17,7 +17,10 @@ AWAY_AFTER: Final = 30.0  # seconds, which is longer than a restart takes
 
 
 class VoterWatch(Component):
-    """Both messages are warnings, because Django's default logging shows nothing below that level."""
+    """Logs when a voter has been away for a while, and when it is back.
+
+    Both messages are warnings, because Django's default logging shows nothing below that level.
+    """
 
     def __init__(self, service: RaftServer) -> None:
         super().__init__(service.state.raft.node_id, service.died)

@@ -73,7 +73,10 @@ class OverruledEntry(NamedTuple):
 
 
 def _has_succeeded_before(held: Held) -> bool:
-    """Whether the entry's origin is known to have had another result, as when PostgreSQL's primary has run it."""
+    """Return whether the held entry is known to have had another result on the host where it originated.
+
+    That is so, for example, if PostgreSQL's primary has already run it.
+    """
     return not held.has_failed or held.is_repetition or (held.primary is not None and held.cause.is_refusal)
 
 
@@ -193,7 +196,7 @@ class Comparison(Component):
         return reader
 
     def read_definitions(self) -> Definitions:
-        """PostgreSQL: describe this host's objects. Raises RaftlogError."""
+        """Return the definitions of the objects in this host's PostgreSQL database. Raises RaftlogError."""
         try:
             with closing(port_of(connections[self._machine.alias]).table_reader()) as reader:
                 definitions: Definitions = reader.definitions()
@@ -216,7 +219,7 @@ class Comparison(Component):
             self._watch.wait(HELD_INTERVAL if is_awaited else INTERVAL)
 
     def _is_quiet(self) -> bool:
-        """Whether all peers are in sync, so that another round could only find an edit or a replaced database."""
+        """Return whether all peers are in sync. Another round could then only find an edit or a replaced database."""
         watch = self._watch
         is_open = watch.held is not None or watch.unconfirmed or self.differing or self.undecided
         return not is_open and all(self.in_sync.get(peer) == watch.history.last_index for peer in self._peers())
@@ -433,7 +436,10 @@ class Comparison(Component):
     # After a divergence
 
     def _diverged(self, history: HashHistory, index: int, peer: str) -> None:
-        """Handle a majority, which includes `peer`, having a different running hash at `index`."""
+        """Handle a divergence from the majority, which includes `peer` and has another running hash at `index`.
+
+        The node fetches a snapshot if that may repair the difference, and otherwise stops serving.
+        """
         held = self._watch.held
         if held is not None and held.index == index:
             self._declare(history, lambda diagnoser: diagnoser.refused(held, peer), stop_serving=True)
@@ -475,7 +481,10 @@ class Comparison(Component):
         self._on_divergence(divergence)
 
     def _ask_for_restart(self) -> None:
-        """The new database needs no repair, but a node that has stopped serving resumes only when it is restarted."""
+        """Stop serving, and tell the operator to restart the node because its diverged database has been replaced.
+
+        The new database needs no repair, but a node that has stopped serving resumes only when it is restarted.
+        """
         self._service.state.stop_serving(Problem(ProblemCode.OTHER, REPLACED_AFTER_DIVERGENCE))
         fields = log_fields("divergence_found", node=self._node_id, reason=REPLACED_AFTER_DIVERGENCE)
         logger.critical("%s: %s", self._node_id, REPLACED_AFTER_DIVERGENCE, extra=fields)

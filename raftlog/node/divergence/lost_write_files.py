@@ -26,7 +26,10 @@ _ENCRYPTED_PARTS: Final = ("arguments", "idempotency_key", "idempotency_scope", 
 
 
 class LostWrites(Component):
-    """A component without threads. Any thread may call its methods."""
+    """Saves the writes that a majority has rejected, and reports their files.
+
+    It has no thread, and any thread may call its methods.
+    """
 
     def __init__(self, settings: Settings, service: RaftServer) -> None:
         super().__init__(settings.node_id, service.died)
@@ -35,7 +38,7 @@ class LostWrites(Component):
         self._read_entry = service.read_entry
 
     def save(self, indexes: list[int], reason: str) -> None:
-        """See SaveLostWrites in lost_writes.py."""
+        """Write the entries with these indexes to a file, together with the reason, and log that. Raises OSError."""
         path = self._directory / f"{indexes[0]}-{indexes[-1]}.json"
         logger.critical(
             "%s: acknowledged writes may be lost: %s. They are being saved in %s. %s",

@@ -27,7 +27,7 @@ SHARE_TIMEOUT: Final = 2.0  # seconds for a member to accept the result
 
 
 class ComparisonResults:
-    """Thread-safe. Runs one comparison at a time, on a thread of its own."""
+    """Runs one comparison of all rows at a time, on a thread of its own, and keeps the latest result. Thread-safe."""
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings

@@ -142,7 +142,10 @@ class Scanner(Component):
     def scan(
         self, rest: float, tables: Collection[str] = (), *, before_snapshot: bool = False, with_indexes: bool = False
     ) -> bool:
-        """Read `tables`, or all of them, idling `rest` times as long as it works. Return True if completed."""
+        """Compare `tables`, or all tables, with their checksums, and return whether the scan was completed.
+
+        The scan sleeps `rest` times as long as it works.
+        """
         changed_at = 0 if tables else self._watch.take_changed_at()
         pause, history = pausing(self.stopping, rest, MAX_REST), self._watch.history
         try:
@@ -176,7 +179,10 @@ class Scanner(Component):
         return True
 
     def _judge(self, table: str, index: int, found: Remainder) -> None:
-        """Keep the remainder of an unhashed table. Only an edit can have changed one that was found before."""
+        """Report a table that was edited outside raftlog, or else remember its remainder if the table is unhashed.
+
+        Only an edit can have changed a remainder that was found before.
+        """
         before = self._found.get(table, found)
         if found.is_edit or (found.since == before.since and found != before):
             self._has_found_edit = True
@@ -228,7 +234,10 @@ class Scanner(Component):
         self._disputed = disputed
 
     def _propose(self, table: str, found: Remainder) -> None:
-        """A failed proposal is repeated in the next round. Only the first entry for a remainder has an effect."""
+        """Propose a checksum entry with the remainder that was found for the table.
+
+        A failed proposal is repeated in the next round. Only the first entry for a remainder has an effect.
+        """
         session = self._session
         with suppress(RaftlogError):
             session.open(PROPOSAL_TIMEOUT)

@@ -55,7 +55,10 @@ def describe_release(settings: Settings) -> str:
 
 
 def _identity(settings: Settings) -> dict[str, str]:
-    """Return the settings that must stay, because the node would become another one, or might be unable to listen."""
+    """Return the settings that a release must not change.
+
+    With other values, the node would become a different one, or might be unable to listen.
+    """
     return {
         "DATA_DIR": str(settings.data_dir.resolve()),
         "NODE_ID": settings.node_id,
@@ -83,7 +86,10 @@ def _find_refusal(settings: Settings) -> str:
 
 
 def _is_refused_by(settings: Settings, peer: str) -> bool:
-    """A peer that is down refuses nothing, because the node waits for every voter anyway."""
+    """Return whether the peer refuses a connection with these settings.
+
+    A peer that is down refuses nothing, because the node waits for every voter anyway.
+    """
     try:
         fetch_status(settings, settings.members[peer])
     except RaftlogError as error:
@@ -92,7 +98,10 @@ def _is_refused_by(settings: Settings, peer: str) -> bool:
 
 
 def _default_refusal(settings: Settings) -> str:
-    """A command may read the models of a `default` that is not replicated. Raises DatabaseError."""
+    """Return why the release must wait for a migration of an unreplicated `default` database, or "".
+
+    That database matters because a command may read its models. Raises DatabaseError.
+    """
     if DEFAULT_DB_ALIAS not in other_databases(settings.database):
         return ""
     executor = MigrationExecutor(connections[DEFAULT_DB_ALIAS])
@@ -117,7 +126,10 @@ def check_release(settings: Settings, launch: Launch, is_cancelled: Callable[[],
 
 
 def _describe_other_node(settings: Settings, checked: CheckedRelease) -> str:
-    """A new version of raftlog may raise the feature version for good, so only an operator starts it."""
+    """Return why the new release would be a different node, by its raftlog version or its identity, or "".
+
+    A new version of raftlog may raise the feature version for good, so only an operator starts it.
+    """
     if checked.version != raftlog.__version__:
         return f"raftlog has changed from {raftlog.__version__} to {checked.version}. Upgrade one host at a time"
     for key, own in _identity(settings).items():

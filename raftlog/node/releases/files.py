@@ -169,7 +169,10 @@ def _all_files(directory: str) -> Iterator[str]:
 
 
 def _status_of(path: str) -> _Status:
-    """The change time is left out, because uv changes it whenever it links a file into another environment."""
+    """Return the file's inode, size and modification time, or None if they cannot be read.
+
+    The change time is left out, because uv changes it whenever it links a file into another environment.
+    """
     try:
         found = os.stat(path)
     except OSError:
@@ -190,7 +193,7 @@ def _digest_of(path: str) -> bytes:
 
 
 def _module_names(directory: str) -> list[str]:
-    """Raises OSError."""
+    """Return the sorted names in the directory that could be Python modules or packages. Raises OSError."""
     names = {name for name in os.listdir(directory) if name.removesuffix(".py").isidentifier()}
     return sorted(names - {"__pycache__"})
 

@@ -33,7 +33,10 @@ class Handover(msgspec.Struct):
 
 
 class Launch:
-    """Create this in the main thread, as early as possible, because a link may be switched at any time."""
+    """The command line, directory and environment with which this process was started.
+
+    Create this in the main thread, as early as possible, because a deployment may switch a symbolic link at any time.
+    """
 
     def __init__(self) -> None:
         handed_over = os.environ.pop(_HANDOVER, "")

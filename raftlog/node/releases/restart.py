@@ -44,7 +44,10 @@ class RunningNode(Protocol):
 
 
 class Restart:
-    """Only the release thread uses this. `send` also reaches this node, and `on_wait` gets the reason of each wait."""
+    """Hands over leadership, waits for open work, and then restarts the node for a release.
+
+    Only the release thread uses this. `send` also reaches this node, and `on_wait` gets the reason of each wait.
+    """
 
     def __init__(
         self,
@@ -97,7 +100,10 @@ class Restart:
         return sorted(self._state.raft.configuration.all_servers)
 
     def _open_request(self) -> str:
-        """A request that `raft run` serves itself would end with this program."""
+        """Describe the open HTTP requests that `raft run` serves itself, or return "".
+
+        A restart would cut them off, because they end with this program.
+        """
         return "the requests that the node serves itself" if open_requests.of_this_process.has_any() else ""
 
     def _own_work(self) -> str:
@@ -173,7 +179,7 @@ class Restart:
         return f"open transactions on {', '.join(busy)} (see `manage.py raft activity`)" if busy else ""
 
     def _sleep(self, seconds: float, deadline: float, postponed: Postponed) -> None:
-        """Raise `postponed` at the deadline, or if the node is stopping."""
+        """Sleep for `seconds`, or raise `postponed` if the deadline has passed or the node is stopping."""
         if clock.monotonic() >= deadline or self._node.is_stopping():
             raise postponed
         self.on_wait(str(postponed))

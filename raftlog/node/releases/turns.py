@@ -48,7 +48,10 @@ class Postponed(Exception):
 
 
 class Turns:
-    """One thread calls the methods, and any may call the handler. `why_not_ready` runs the readiness check."""
+    """Agrees with the other voters on whose turn it is to restart.
+
+    One thread calls the methods, and any may call the handler. `why_not_ready` runs the readiness check.
+    """
 
     def __init__(self, service: RaftServer, send: SendToPeer, why_not_ready: Callable[[], str]) -> None:
         self._raft = service.state.raft
@@ -62,7 +65,7 @@ class Turns:
         return sorted(self._raft.configuration.all_voters - {self._raft.node_id})
 
     def check_order(self) -> list[str]:
-        """Raise Postponed if another voter should go first. Returns the current voters, the last to start first."""
+        """Raise Postponed if another voter should go first. Return the current voters, the last to start first."""
         voters = self._ask(GetVoterState())
         current = [node_id for node_id, voter in voters.items() if voter.stage == Stage.CURRENT]
         pending = [node_id for node_id, voter in voters.items() if voter.stage == Stage.PENDING]

@@ -46,7 +46,10 @@ class _Trial(NamedTuple):
 
 
 class ReleaseWatch(Component):
-    """The thread owns all fields. Others read `_warning` and the stage, and use `_files`."""
+    """Runs the thread that notices a new release and follows it.
+
+    The thread owns all fields. Others read `_warning` and the stage, and use `_files`.
+    """
 
     def __init__(
         self, settings: Settings, launch: Launch, turns: Turns, restart: Restart, node: RunningNode, on_death: OnDeath
@@ -98,7 +101,11 @@ class ReleaseWatch(Component):
             set_status("waiting for a release")
 
     def _interval(self) -> float:
-        """Nodes that wait for the turn must not retry in lockstep. A wait that lasts needs no haste."""
+        """Return the seconds until the next check.
+
+        While a restart is pending, the interval is random, so that the nodes that wait for their turn do not retry in
+        lockstep. It also grows as the wait goes on.
+        """
         if self._turns.stage is not Stage.PENDING:
             return POLL_INTERVAL
         waited = clock.monotonic() - self._pending_since
@@ -125,7 +132,10 @@ class ReleaseWatch(Component):
             self._refuse(reason, WarningCode.RELEASE_FAILS)
 
     def _consider_change(self, files: ProjectFiles, change: ProjectChange) -> None:
-        """The files have changed, and a web process or a SIGHUP has followed. Raises CheckFailed."""
+        """Check the release in the changed files, and then restart for it, refuse it or keep waiting.
+
+        Call this once a web process or a SIGHUP has followed the change. Raises CheckFailed.
+        """
         if self._turns.stage is not Stage.PENDING and not self._is_refused:
             self._note_wait("the check of the new one")
         checked = self._check(change)
@@ -140,7 +150,10 @@ class ReleaseWatch(Component):
             self._follow(files, change)
 
     def _consider_settings(self, files: ProjectFiles) -> None:
-        """The files are unchanged, but a web process may have other settings. Raises CheckFailed."""
+        """Restart or warn if a web process has other settings than the node, although the watched files are unchanged.
+
+        Raises CheckFailed.
+        """
         has_same_files = self._web.latest.loaded_at > files.written_at
         if not (has_same_files and self._can_restart and self._web.compare_with_node()):
             self._note(Stage.CURRENT, "")

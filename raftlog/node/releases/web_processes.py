@@ -23,7 +23,10 @@ _UNSET: Final = ""
 
 
 class WebProcesses:
-    """Only the release thread uses this, after the node has started."""
+    """Tracks the release that this host's latest web process has loaded.
+
+    Only the release thread uses this, after the node has started.
+    """
 
     def __init__(self, data_dir: Path, launch: Launch) -> None:
         self._path = data_dir / WEB_RELEASE

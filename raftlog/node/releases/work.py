@@ -33,7 +33,10 @@ class HoldWork(NodeRequest[bool], frozen=True, tag="hold_work"):
 
 
 class HostWork(Component):
-    """Has no thread. The handlers raise OSError, for example on a full disk."""
+    """Answers a restarting node's requests about this host's open work, and holds back new work for it.
+
+    It has no thread. The handlers raise OSError, for example on a full disk.
+    """
 
     def __init__(self, node_id: str, data_dir: Path, on_death: OnDeath) -> None:
         super().__init__(node_id, on_death)

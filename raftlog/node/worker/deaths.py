@@ -25,7 +25,10 @@ TIMEOUT: Final = 1.0  # seconds for one answer
 
 
 class GetTermOfDeath(NodeRequest[int], frozen=True, tag="died_in_term"):
-    """The answer is the term in which the node's previous process has died during a marked call, or 0."""
+    """Asks for the term in which the node's previous process died during a marked call.
+
+    The answer is 0 if it did not.
+    """
 
 
 class NoteOrderlyStop(NodeRequest[None], frozen=True, tag="survived_terms"):
@@ -43,7 +46,10 @@ class Evidence(enum.Enum):
 
 
 class LeaderDeaths(Component):
-    """Asks in a thread of its own, so that other calls need not wait for a node that is silent."""
+    """Asks former leaders whether they died during a marked call, and answers that question for this node.
+
+    It asks in a thread of its own, so that other calls need not wait for a node that is silent.
+    """
 
     def __init__(self, node_id: str, directory: Path, send: SendToPeer, on_death: OnDeath) -> None:
         super().__init__(node_id, on_death)
@@ -59,7 +65,11 @@ class LeaderDeaths(Component):
 
     @contextmanager
     def running_marked_call(self, term: int) -> Iterator[None]:
-        """The file remains if the block raises, which ends the node. It outlives the process without a sync."""
+        """Keep the term in a file while the block runs a marked call.
+
+        The node's next process can then tell whether this one died during the call. The file remains if the block
+        raises, which ends the node. It outlives the process without a sync.
+        """
         with suppress(OSError):
             self._path.write_text(str(term))
         yield
@@ -82,7 +92,10 @@ class LeaderDeaths(Component):
             self._evidence[Mark(request.node_id, term)] = Evidence.SURVIVED
 
     def evidence_for(self, mark: Mark) -> Evidence:
-        """Return what is known so far, and ask again unless that is final."""
+        """Return what is known so far about whether the leader that made this mark has died.
+
+        Unless that answer is final, the leader is asked again in the background.
+        """
         evidence = self._evidence.get(mark, Evidence.NONE)
         if evidence in (Evidence.NONE, Evidence.NOT_RUNNING):
             self._wanted.add(mark)

@@ -30,7 +30,9 @@ _MAX_DESCRIPTORS: Final = 8
 
 
 class ForkServer:
-    """The node's side. One thread at a time calls the methods. They raise NodeUnavailable if the process is gone.
+    """The node's handle on the process that forks its workers.
+
+    One thread at a time calls the methods. They raise NodeUnavailable if the process is gone.
 
     Args:
         main: Runs in each worker, with the file descriptors that were passed to start().
@@ -55,7 +57,7 @@ class ForkServer:
     def end(self, pid: int) -> int:
         """Kill a worker and its children, if they still run.
 
-        Returns the worker's exit code, or the signal as a negative number.
+        Return the worker's exit code, or the signal as a negative number.
 
         Until this call, no other process can get the worker's ID.
         """
@@ -85,11 +87,15 @@ class ForkServer:
         return response
 
     def _resume(self) -> None:
-        """The node would wait forever for a fork server that somebody has suspended."""
+        """Send SIGCONT to the fork server, because the node would wait forever for one that somebody has suspended."""
         os.kill(self._pid, signal.SIGCONT)
 
     def _fail(self) -> NoReturn:
-        """Only Linux has killed the workers already, and even there not the programs that they have started."""
+        """Kill the workers' process groups after the fork server has ended, and raise NodeUnavailable.
+
+        Only on Linux have the workers died with the fork server, and even there the programs that they started have
+        not.
+        """
         while self._workers:
             with contextlib.suppress(OSError):
                 os.killpg(self._workers.pop(), signal.SIGKILL)
@@ -97,7 +103,10 @@ class ForkServer:
 
 
 def close_database_connections() -> None:
-    """Two processes must not share one, and a pool's threads would not survive the fork."""
+    """Close this thread's database connections and their pools, before a fork.
+
+    Two processes must not share a connection, and a pool's threads would not survive the fork.
+    """
     for connection in connections.all(initialized_only=True):
         connection.close()
         if connection.settings_dict["OPTIONS"].get("pool"):
@@ -113,7 +122,7 @@ def _fork(main: Callable[[], None]) -> int:
 
 
 def _run_and_exit(main: Callable[[], None]) -> NoReturn:
-    """Exit without the parent's `finally` blocks and atexit handlers."""
+    """Run `main` in a forked child, and exit without the parent's `finally` blocks and atexit handlers."""
     code = 1
     try:
         main()

@@ -61,7 +61,10 @@ class _OwnServer:
 
     @property
     def of_this_thread(self) -> _OwnServer:
-        """The server would return itself, and its callers would bypass claim_write_lock() below."""
+        """This object itself.
+
+        The wrapped server would return itself instead, and its callers would then bypass claim_write_lock() below.
+        """
         return self
 
     def claim_write_lock(self, claim: WriteLockClaim) -> ClaimAnswer:

@@ -30,7 +30,10 @@ class MemoryLimit(NamedTuple):
     usage_field: str  # the line of memory.stat with the anonymous memory of all processes
 
     def describe_excess(self, used: int, share: float) -> str:
-        """Return "" unless a worker that has allocated `used` has more than `share` of what is available to it."""
+        """Return a message if a worker has more than its share of the memory, and otherwise "".
+
+        `used` is the number of bytes that the worker has allocated. It may have `share` of what is available to it.
+        """
         if used < MIN_SHARE * self.size:
             return ""
         try:
@@ -62,7 +65,10 @@ def find_limit() -> MemoryLimit | None:
 
 
 def _limits(root: Path, group: str, file_name: str, usage_field: str) -> Iterator[MemoryLimit]:
-    """A container may see its own cgroup at `root`, whatever path `group` has."""
+    """Yield the memory limits of a cgroup and its ancestors.
+
+    A container may see its own cgroup at `root`, whatever path `group` has.
+    """
     relative = Path(group.lstrip("/"))
     for directory in (relative, *relative.parents):
         path = root / directory / file_name

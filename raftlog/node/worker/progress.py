@@ -22,7 +22,9 @@ class RunningCall(NamedTuple):
 
 
 class Progress:
-    """Forked children share the memory. One worker at a time writes it, apart from one flag of the node's.
+    """Shows the node which call its worker is running, and when the worker was last alive.
+
+    Forked children share the memory. One worker at a time writes it, apart from one flag of the node's.
 
     There is no lock, so a reader may see half of a change. The worker therefore checks a signal against its own state.
     """

@@ -92,7 +92,10 @@ class Suspects:
         return report
 
     def _postpone_or_fail(self, call: Call, mark: Mark) -> Call | None:
-        """Return the call as it is to stay in the queue, or None if it may run again."""
+        """Decide what happens to a call that a leader has marked, according to whether that leader has died.
+
+        Return the call, postponed or failed, as it is to stay in the queue, or None if it may run again.
+        """
         evidence, now = self._deaths.evidence_for(mark), clock.monotonic()
         wait_until = call.arrived_at + min(MAX_ANSWER_WAIT, (call.deadline - call.arrived_at) / 2)
         # A call that has spent that time in the queue still gives the node a moment to answer.
