@@ -22,7 +22,7 @@ class HostResults:
 
 class HostChecksModule(Protocol):
     def check_host(self, settings: Settings, options: dict[str, Any]) -> HostResults:
-        """`options` are those of the subcommand."""
+        """Return the results that this module adds to `raft check-host`, given that subcommand's options."""
 
 
 PART_HOST_CHECKS: Final = ExtensionPoint[HostChecksModule]("host_checks")

@@ -94,7 +94,10 @@ class MemberDigest:
         return self.send(replace(request, digest=self._digest))
 
     def poll(self) -> None:
-        """Also call this once the member is done, because it releases its snapshot when it is no longer asked."""
+        """Fetch the status of the member's digest, and record any failure in `error`.
+
+        Keep calling this once the member is done, because it releases its snapshot when it is no longer asked.
+        """
         self.status = self.send(GetDigestStatus(self._digest))
         if self.status.state in (FAILED, OUTDATED, ENDED):
             self.error = self.status.error or "hashing stopped before it was done. Compare again"

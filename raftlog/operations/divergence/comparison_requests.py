@@ -22,7 +22,7 @@ class RowComparison(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class StartComparison(NodeRequest[Acknowledgement], frozen=True, tag="comparison_start"):
-    """Has no effect while the node is running one."""
+    """Makes the node start a comparison of all rows, unless it is already running one."""
 
 
 class KeepComparison(NodeRequest[Acknowledgement], frozen=True, tag="comparison_keep"):
@@ -32,4 +32,4 @@ class KeepComparison(NodeRequest[Acknowledgement], frozen=True, tag="comparison_
 
 
 class GetComparison(NodeRequest[RowComparison | None], frozen=True, tag="comparison_latest"):
-    """The answer is the latest comparison that the node knows of."""
+    """Asks for the latest comparison that the node knows of."""

@@ -102,7 +102,10 @@ def compare_definitions(fetch: FetchDefinitions, node_ids: Sequence[str]) -> Def
 
 
 def compare_members(settings: Settings, addresses: Mapping[str, str]) -> DefinitionReport:
-    """Like compare_definitions(), for a subcommand. `addresses` has the addresses of the members' nodes, by node ID."""
+    """Run compare_definitions() from a subcommand, which must open its own connections to the members.
+
+    `addresses` has the addresses of the members' nodes, by node ID.
+    """
 
     def fetch(node_id: str, request: GetDefinitions) -> Definitions | None:
         with closing(connect(settings, addresses[node_id], connect_timeout=CONNECT_TIMEOUT)) as client:

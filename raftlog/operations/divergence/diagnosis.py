@@ -101,7 +101,10 @@ class Diagnoser:
     def _at_or_before(
         self, index: int, cause: str, tables: list[str], rows: list[DifferingRow], peer: str
     ) -> Divergence:
-        """A divergence whose entry is not known. It names the tables of `rows`, or else `tables`."""
+        """Return a divergence that began at an unknown entry no later than `index`.
+
+        It names the tables of `rows`, or else `tables`.
+        """
         tables = sorted({row.table for row in rows}) or tables
         return Divergence(self._node_id, index, False, cause, tables, rows, peer)
 

@@ -18,7 +18,7 @@ type SaveLostWrites = Callable[[list[int], str], None]
 
 
 def answer_results(history: HashHistory, first_index: int) -> EntryResults:
-    """For a peer: how far this node has applied the log, and what each successful entry from `first_index` changed."""
+    """Tell a peer how far this node has applied the log, and what each successful entry from `first_index` changed."""
     applied = history.last_index
     links = history.links_from(first_index)
     return EntryResults(applied, [(link.index, link.differences) for link in links if not link.has_failed])

@@ -36,7 +36,7 @@ class GetEntryResults(NodeRequest[EntryResults], frozen=True, tag="fingerprint_r
 
 
 class GetRemainders(NodeRequest[dict[str, Remainder]], frozen=True, tag="remainders"):
-    """The answer has the remainder that the node has found for each unhashed table."""
+    """Asks for the remainder that the node has found for each unhashed table."""
 
 
 class AcceptEntry(NodeRequest[None], frozen=True, tag="accept_entry"):
@@ -63,7 +63,7 @@ class TableDigest(TableSum, frozen=True, omit_defaults=True):
 
 
 class DigestStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """`tables` and `computed` are empty until the digest is done."""
+    """The progress of a node's digest, and its result. `tables` and `computed` are empty until the digest is done."""
 
     state: str = ""  # see digest_states.py
     error: str = ""  # why the digest has failed, if it has
@@ -80,7 +80,7 @@ class GetDigestStatus(NodeRequest[DigestStatus], frozen=True, tag="digest_status
 
 
 class GetSchemaIndex(NodeRequest[int], frozen=True, tag="digest_schema_index"):
-    """The answer is the last entry that has changed the schema by now, which a digest's own snapshot cannot tell."""
+    """Asks for the last entry that has changed the schema by now, which a digest's own snapshot cannot tell."""
 
 
 class EndDigest(NodeRequest[Acknowledgement], frozen=True, tag="digest_end"):

@@ -32,18 +32,21 @@ class Snapshot(Protocol):
         """The last entry in this view that has changed the schema."""
 
     def stored_fingerprints(self) -> dict[str, bytes]:
-        """Table -> the sum of its row hashes, as maintained by the apply thread. The sum is partial if unhashed."""
+        """Return the sum of each table's row hashes, as the apply thread maintains it.
+
+        An unhashed table's is partial.
+        """
 
     def versions(self, table: str) -> TableVersions: ...
 
     def tables(self) -> list[str]:
-        """Tables that are replicated."""
+        """Return the names of the replicated tables."""
 
     def unreplicated_tables(self) -> list[str]:
-        """PostgreSQL: tables that another program has created on this server."""
+        """Return the tables that another program has created on this server. Only PostgreSQL has any."""
 
     def columns(self, table: str) -> list[str]:
-        """Names of the columns of an image."""
+        """Return the names of the columns in the table's row images."""
 
     def column_names(self, digest: bytes) -> ColumnNames | None:
         """Return the columns of a present or earlier table schema, or None if the digest is unknown."""
@@ -61,13 +64,13 @@ class Snapshot(Protocol):
         """Yield each table that hosts maintain locally, its contents, and whether the table is intact."""
 
     def computing_tables(self) -> list[str]:
-        """Tables with values that each host computes for itself. Append COMPUTED to a name to read them."""
+        """Return the tables with values that each host computes for itself. Append COMPUTED to a name to read those."""
 
     def stale_indexes(self, pause: Callable[[], None]) -> dict[str, str]:
-        """Table -> how one of its indexes differs from what this host computes now, for example after an upgrade."""
+        """Return, by table, how an index differs from what this host computes now, for example after an upgrade."""
 
     def blocks_others(self) -> bool:
-        """Whether a schema change is waiting for this view to end."""
+        """Return whether a schema change is waiting for this view to end."""
 
     def last_written(self, table: str, key: list[Any]) -> int:
         """Return an index after which no entry has written this row, or 0 if none ever has."""
@@ -79,6 +82,9 @@ class TableReader(Protocol):
     def snapshot(self) -> AbstractContextManager[Snapshot]: ...
 
     def has_interrupted_commit(self) -> bool:
-        """Whether snapshot() is impossible until the node has applied an entry that it crashed on (rule: commit)."""
+        """Return whether the node has crashed during the commit of an entry, and has yet to apply that entry.
+
+        Until it has, snapshot() is impossible (rule: commit).
+        """
 
     def close(self) -> None: ...

@@ -57,13 +57,16 @@ class LogState(NamedTuple):
 
 
 class ContainsEntry(NodeRequest[bool | None], frozen=True, tag="contains_entry"):
-    """See CommittedLog.contains()."""
+    """Asks whether the cluster has committed this entry. See CommittedLog.contains()."""
 
     position: LogPosition
 
 
 class CommittedLog:
-    """Thread-safe, and usable until the data directory is closed. Monitor: each method takes it."""
+    """Reads the committed entries of a running node.
+
+    It is thread-safe, and usable until the data directory is closed. Monitor: each method takes it.
+    """
 
     def __init__(self, service: RaftServer) -> None:
         self._service = service
@@ -82,7 +85,7 @@ class CommittedLog:
             )
 
     def read(self, first_index: int, last_index: int, max_bytes: int) -> EntryBatch:
-        """Like LogStore.read(), for committed entries.
+        """Return committed entries, with the same arguments and limits as LogStore.read().
 
         Memory comes first, because an entry can commit while this node's disk lacks it or has a deposed leader's.
         """
@@ -110,11 +113,17 @@ class CommittedLog:
             return None
 
     def append_no_op(self) -> None:
-        """As the leader, add an entry that no copy of the cluster has. Raises NotProposed."""
+        """Append a no-op on the leader, so that the log has an entry that no copy of the cluster has.
+
+        Raises NotProposed.
+        """
         self._state.call_locked(lambda raft, now: raft.propose_no_op(now))
 
     def read_fresh(self, timeout: float) -> bool:
-        """After a linearizable read, this node has every entry that was committed before (§8)."""
+        """Make a linearizable read, and return whether it has succeeded.
+
+        If so, this node has every entry that was committed before the read (§8).
+        """
         answer: Future[int] = Future()
         try:
             self._service.read(timeout, lambda index, reason: answer.set_result(index))

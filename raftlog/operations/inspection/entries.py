@@ -157,7 +157,10 @@ def describe_entry(
 
 
 def _fill_in_keys(write_set: WriteSet, first_key: int, columns_of: ColumnsOf) -> None:
-    """The rows of the insert fast path get their keys when they are applied (rule: insert fast path)."""
+    """Give the rows of the insert fast path their primary keys, counting from `first_key`.
+
+    The entry lacks them, because these rows get their keys when they are applied (rule: insert fast path).
+    """
     for step in write_set.steps:
         if isinstance(step, Inserts) and (columns := columns_of(*write_set.tables[step.table])):
             for key, row in enumerate(step.rows, first_key):
@@ -165,7 +168,10 @@ def _fill_in_keys(write_set: WriteSet, first_key: int, columns_of: ColumnsOf) ->
 
 
 def _own_time(time: int) -> dict[str, Any]:
-    """The log time of a no-op or a configuration is only that of the last write before it."""
+    """Return the fields that date a no-op or a configuration by its own time, or mark it as undated if that is 0.
+
+    The log time of such an entry is only that of the last write before it.
+    """
     return {"time": format_log_time(time)} if time else {"is_undated": True}
 
 
@@ -305,7 +311,7 @@ def _other_changes(step: Step, visible: Visibility) -> Iterator[dict[str, Any]]:
 
 
 def _kind_of(sql: str) -> str:
-    """For example "CREATE UNIQUE INDEX …"."""
+    """Return only the leading keywords of a statement, for example "CREATE UNIQUE INDEX …"."""
     found = _KEYWORDS.match(sql)
     return f"{found[0].strip()} {OMITTED}" if found else OMITTED
 
@@ -365,7 +371,7 @@ def plain(value: Any) -> Any:
 
 
 def line_of(entry: dict[str, Any]) -> str:
-    """One line that says what the entry does, who has made it, and why the entry was rejected."""
+    """Return one line that says what the entry does, who made it and, if it was rejected, why."""
     notes = ["scheduled"] if entry.get("scheduled") else []
     if entry.get("will_retry"):
         notes.append("to be retried")
@@ -381,7 +387,7 @@ def line_of(entry: dict[str, Any]) -> str:
 
 
 def summary_of(entry: dict[str, Any]) -> str:
-    """Like line_of(), with only what the entry does."""
+    """Return one line that says what the entry does, without the notes that line_of() adds."""
     if "undecodable" in entry:
         return f"cannot be decoded: {entry['undecodable']}"
     if "command" in entry:
@@ -402,7 +408,7 @@ def summary_of(entry: dict[str, Any]) -> str:
 
 
 def _call_line(call: dict[str, Any]) -> str:
-    """For example "shop.buy item_id=3 -> 17; insert shop_order id=17 item_id=3"."""
+    """Describe a call in one line, such as "shop.buy item_id=3 -> 17; insert shop_order id=17 item_id=3"."""
     given = call["arguments"]
     words = [call["command"], "…" if given is None else _pairs(given)]
     if "exception" in call:

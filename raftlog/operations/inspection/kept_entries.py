@@ -62,7 +62,11 @@ class KeptEntries:
             self._archive.close()
 
     def _wait_for_log(self, last_term: int) -> None:
-        """An entry may be applied before it is on this host's disk, which may then still have a deposed leader's."""
+        """Wait until this host's log has the last entry that its database has applied. Raises HistoryUnavailable.
+
+        An entry may be applied before it is on this host's disk, which may then still have a deposed leader's entry at
+        that index.
+        """
         deadline = clock.monotonic() + WRITE_TIMEOUT
         while not agrees_with(self._source, self.last_index, last_term):
             if clock.monotonic() >= deadline:

@@ -33,7 +33,10 @@ _directory_finders: Final[list[Callable[[], Path]]] = []  # see log_directory_re
 
 @contextlib.contextmanager
 def log_directory_replaced(find: Callable[[], Path]) -> Iterator[None]:
-    """For an in-process test cluster: `find` returns the data directory of the calling thread's host."""
+    """Make history() read the log in the directory that `find` returns, during the block.
+
+    This is for an in-process test cluster, where the data directory depends on the host of the calling thread.
+    """
     _directory_finders.append(find)
     try:
         yield
@@ -50,7 +53,12 @@ def _open_log(settings: Settings, cluster_id: str) -> LogSource:
 
 
 def _open_leaders_log(settings: Settings, cluster_id: str) -> LogSource:
-    """A temporary learner starts from a snapshot, so its own log has nothing from before its start."""
+    """Open the leader's log, on behalf of a temporary learner.
+
+    Raises HistoryUnavailable if the leader is of another cluster.
+
+    A temporary learner starts from a snapshot, so its own log has nothing from before its start.
+    """
     leader = Cluster(settings).status
     if leader.cluster_id != cluster_id:
         raise HistoryUnavailable(
@@ -62,7 +70,10 @@ def _open_leaders_log(settings: Settings, cluster_id: str) -> LogSource:
 
 @contextlib.contextmanager
 def _as_public_errors() -> Iterator[None]:
-    """These do not become HistoryUnavailable, after which a caller may skip entries that in fact still exist."""
+    """Turn the internal errors of reading the log into PermanentError.
+
+    They do not become HistoryUnavailable, after which a caller may skip entries that in fact still exist.
+    """
     try:
         yield
     except (RecoveryError, InvalidEntry, RequestFailed, StorageError, TransportError, WrongSignature) as error:

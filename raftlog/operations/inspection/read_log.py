@@ -120,7 +120,11 @@ type LogSource = DirectorySource | NodeSource
 
 
 def agrees_with(source: LogSource, index: int, term: int) -> bool:
-    """Whether all entries that the log has up to `index` precede the entry with this term (Log Matching, §5.3)."""
+    """Return whether the log is consistent with an entry that has this index and term (Log Matching, §5.3).
+
+    If so, all entries that the log has up to `index` belong to that entry's history. That holds trivially if the log
+    begins after `index`.
+    """
     if index < source.first_index:
         return True
     batch = source.read(index, index)
@@ -160,7 +164,7 @@ class Reader:
         self._visible = visible
 
     def entries(self, first: int, last: int) -> Iterator[dict[str, Any]]:
-        """The entries from `first` to `last`, in order. They may end early if the log does not hold them all."""
+        """Yield the entries from `first` to `last`, in order. They may end early if the log does not hold them all."""
         for batch in self._batches(first, last):
             known = self.rejections(batch.first_index, batch.last_index)
             for entry in batch_entries(batch):
@@ -214,7 +218,11 @@ class Reader:
             first = batch.last_index + 1
 
     def _batches_backwards(self, first: int, last: int) -> Iterator[EntryBatch]:
-        """A window is read from its oldest entry, so it starts small and grows as entry sizes allow."""
+        """Yield the batches between two indexes, newest first.
+
+        The log can only be read forwards, so this reads one window of entries at a time. The window starts small, and
+        grows as far as the sizes of the entries allow.
+        """
         window = 1
         while last >= first:
             begin = max(first, last - window + 1)

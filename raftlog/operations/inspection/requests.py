@@ -25,7 +25,7 @@ class ReadLog(NodeRequest[LogExcerpt], frozen=True, tag="log_read"):
 
 
 class DescribeEntry(NodeRequest[LogBase], frozen=True, tag="describe_entry"):
-    """The answer is the base of a log that begins after this applied entry."""
+    """Asks for the LogBase of a log that begins after this applied entry."""
 
     index: int
 
@@ -43,7 +43,7 @@ class ElectionEvent(msgspec.Struct, frozen=True):
 
 
 class ListElectionEvents(NodeRequest[list[ElectionEvent]], frozen=True, tag="elections"):
-    """The newest event comes first."""
+    """Asks for the election events that the node remembers, newest first."""
 
     count: int = 200
     terms: int = 0  # also the events that began this many of the latest terms with a leader, however old they are

@@ -43,7 +43,7 @@ def hide(value: Any) -> Any:
 
 
 def is_hidden(value: Any) -> bool:
-    """Whether a value is a placeholder of hide()."""
+    """Return whether a value is a placeholder of hide()."""
     return isinstance(value, str) and _PLACEHOLDER.fullmatch(value) is not None
 
 
@@ -117,7 +117,7 @@ def _is_secret(table: str, name: str, *, is_former: bool) -> bool:
 
 
 def has_secret_name(table: str, name: str) -> bool:
-    """Whether the values of this column, or of this argument of a command, are hidden."""
+    """Return whether the values of this column, or of this argument of a command, are hidden."""
     without_schema = table.rpartition(".")[2]
     command = registry.get(table)
     listed = command.arguments.sensitive if command else _OPAQUE_COLUMNS.get(without_schema, ())

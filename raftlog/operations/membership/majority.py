@@ -43,7 +43,10 @@ def why_unable(report: ClusterReport, voters: Collection[str], joining: Collecti
 
 
 def _why_no_leader(report: ClusterReport, voters: Collection[str], counted: set[str]) -> str:
-    """A drained voter does not take over, so the leader could not leave."""
+    """Return why none of these voters could lead, or "".
+
+    A drained voter does not take over, so the current leader could not leave.
+    """
     drained = sorted(row.node_id for row in report.members if row.drained and row.node_id in voters)
     if set(voters) == voters_of(report) or counted.intersection(voters).difference(drained):
         return ""

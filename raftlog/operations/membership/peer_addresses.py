@@ -87,7 +87,10 @@ class PeerAddresses:
         return self._found.get(peer) or self._hints(peer)[0]
 
     def next(self, peer: str) -> str:
-        """The address to try now. Until the peer is found, each call gives the next hint. Raises TransportError."""
+        """Return the address at which to try the peer now.
+
+        Until the peer is found, each call gives the next hint. Raises TransportError.
+        """
         hints = self._hints(peer)
         with self._lock:
             attempt = self._attempts.get(peer, 0)
@@ -115,7 +118,7 @@ class PeerAddresses:
             self._answering[remote.node_id] = remote.run, clock.monotonic()
 
     def lost(self, peer: str) -> None:
-        """This node's connection to a peer has ended."""
+        """Record that this node's connection to a peer has ended."""
         with self._lock:
             self._answering.pop(peer, None)
 
@@ -148,7 +151,7 @@ class PeerAddresses:
     # Hellos
 
     def found(self, remote: RemoteHello) -> None:
-        """This node has connected to a peer."""
+        """Record that this node has connected to a peer, and at which address."""
         with self._lock:
             self._found[remote.node_id] = remote.found_at
         self._meet(remote)
@@ -156,7 +159,7 @@ class PeerAddresses:
             self._note(remote.node_id, remote.address)
 
     def was_found(self, remote: RemoteHello) -> None:
-        """A peer has connected to this node."""
+        """Record that a peer has connected to this node, and which address the peer gave as its own."""
         if self._is_member(remote):
             with self._lock:
                 self._named[remote.node_id] = remote.address
@@ -212,7 +215,10 @@ class PeerAddresses:
             return False
 
     def _meet(self, remote: RemoteHello) -> None:
-        """Record the process. If an earlier process reconnects after a later one, both are alive."""
+        """Record a connection with a peer's process, and log an error if that shows the member to be running twice.
+
+        If an earlier process reconnects after a later one, both are alive.
+        """
         node_id, now = remote.node_id, clock.monotonic()
         with self._lock:
             met = self._runs.setdefault(node_id, {})

@@ -14,7 +14,10 @@ class StartedChange(msgspec.Struct, frozen=True):
 
 
 class ChangeMembers(NodeRequest[StartedChange], frozen=True, tag="change_members"):
-    """The change continues after the answer, and the status shows its progress."""
+    """Asks the leader to begin a change of the members.
+
+    The change continues after the answer, and the status shows its progress.
+    """
 
     target: ConfigurationStatus
     based_on: int  # the index of the configuration from which `target` was derived
@@ -44,7 +47,7 @@ class ListPastChanges(NodeRequest[PastChanges], frozen=True, tag="past_changes")
 
 
 class TimeCorrection(msgspec.Struct, frozen=True):
-    """Both values are in microseconds."""
+    """The result of setting the log time back. Both values are in microseconds."""
 
     before: int  # the log time until then
     by: int  # 0 if that was correct

@@ -49,7 +49,7 @@ class RunningMember(NamedTuple):
 
 
 def find_member(settings: Settings) -> RunningMember | None:
-    """The first other member that answers and belongs to a cluster."""
+    """Return the first other member that answers and belongs to a cluster, or None."""
     for node_id, address in other_members(settings).items():
         with contextlib.suppress(RaftlogError, OSError):
             if (status := fetch_status(settings, address)).cluster_id:
@@ -68,7 +68,10 @@ def table_reader(alias: str) -> Iterator[TableReader]:
 def changed_by_others(
     alias: str, tables: Sequence[tuple[str, str]], *, unhashed: bool = False
 ) -> list[tuple[str, str]]:
-    """Return those of `tables` whose rows differ from what the log produced and, if asked, those that cannot tell."""
+    """Return those of `tables` whose rows differ from what the log produced.
+
+    With `unhashed`, also return the unhashed tables, for which that cannot be determined.
+    """
     with table_reader(alias) as reader:
         found = remainders(reader, lambda: None)
         names = {name for name, _, remainder in found if remainder.is_edit or (unhashed and remainder.since)}

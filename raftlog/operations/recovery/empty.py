@@ -56,12 +56,15 @@ def move_directory(settings: Settings, stamp: str) -> list[str]:
 
 
 def empty_database(settings: Settings, stamp: str) -> list[str]:
-    """Returns a line for each step. Raises OSError, SnapshotError, DatabaseError."""
+    """Move the database's contents aside, and return a line for each step.
+
+    Raises OSError, SnapshotError, DatabaseError.
+    """
     return administration_of(connections[settings.database]).move_aside(settings.data_dir, stamp)
 
 
 def keep_database(settings: Settings, stamp: str, on_progress: Progress) -> list[str]:
-    """Preserve a database that a snapshot is about to replace: see install_snapshot(). Returns a line for each step."""
+    """Preserve a database that a snapshot is about to replace: see install_snapshot(). Return a line for each step."""
     return administration_of(connections[settings.database]).preserve(settings.data_dir, stamp, on_progress)
 
 

@@ -84,7 +84,10 @@ def rows_that_no_member_has(settings: Settings) -> Loss:
 
 
 def _not_compared(alias: str, error: DjangoDatabaseError) -> Loss:
-    """A corrupt database has no rows to count. After any other error, all rows count. Raises RecoveryError."""
+    """Return the loss to assume after `error` has prevented the comparison of the rows.
+
+    A corrupt database has no rows to count. After any other error, all rows count. Raises RecoveryError.
+    """
     if is_damage(error):
         return Loss()
     try:
@@ -97,7 +100,7 @@ def _not_compared(alias: str, error: DjangoDatabaseError) -> Loss:
 
 
 def _inspect(alias: str) -> Found:
-    """Like inspect_database(), but ignore the migrations table, which every migrated database has."""
+    """Return the result of inspect_database() without the migrations table, which every migrated database has."""
     found = inspect_database(alias)
     return found._replace(
         tables=[(schema, name) for schema, name in found.tables if name != MigrationRecorder.Migration._meta.db_table]

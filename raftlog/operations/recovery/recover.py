@@ -39,7 +39,10 @@ class Plan:
 
 
 def make_plan(local: Survivor, others: Sequence[Survivor]) -> Plan:
-    """Raises SurvivorError if a majority remains, another survivor is more up to date, or their clusters differ."""
+    """Return the plan for starting a new cluster from the log of the `local` survivor.
+
+    Raises SurvivorError if a majority remains, another survivor is more up to date, or their clusters differ.
+    """
     everybody = [local, *others]
     for survivor in others:
         _check_belongs(local, survivor)
@@ -99,12 +102,12 @@ def _check_belongs(local: Survivor, survivor: Survivor) -> None:
 
 
 def can_elect(configuration: Configuration, names: set[str]) -> bool:
-    """Whether the nodes `names` could elect a leader alone."""
+    """Return whether the nodes `names` could elect a leader alone."""
     return all(_majorities(configuration, names))
 
 
 def _majorities(configuration: Configuration, names: set[str]) -> list[bool]:
-    """For the voters, and for any outgoing voters, whether `names` include a majority of them."""
+    """Return whether `names` include a majority, once for the voters and once for any outgoing voters."""
     return [
         len(names & set(voters)) >= majority_of(len(voters))
         for voters in (configuration.voters, configuration.outgoing)

@@ -40,7 +40,7 @@ class Survivor(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def rank(self) -> tuple[int, int]:
-        """§5.4.1: a higher rank means a more up-to-date log."""
+        """The term and index of the last entry. A higher rank means a more up-to-date log (§5.4.1)."""
         return self.last_term, self.last_index
 
 

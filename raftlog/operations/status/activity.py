@@ -16,7 +16,7 @@ SLOWEST_SHOWN: Final = 20
 
 
 class NodeActivity(msgspec.Struct):
-    """A node's response. `delay` says why the node itself is slow, or is ""."""
+    """The activities on one host, as its node reports them. `delay` says why the node itself is slow, or is ""."""
 
     delay: str
     activities: list[Activity] = []
@@ -29,7 +29,10 @@ class GetActivity(NodeRequest[NodeActivity], frozen=True, tag="activity"):
 
 
 class ClusterActivity(NamedTuple):
-    """Each list begins with the longest. `delays` has a sentence for each node that is slow or does not respond."""
+    """The activities on all hosts.
+
+    Each list begins with the longest. `delays` has a sentence for each node that is slow or does not respond.
+    """
 
     delays: dict[str, str]
     waiting: list[Activity]

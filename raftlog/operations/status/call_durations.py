@@ -23,7 +23,7 @@ class DurationHistogram(msgspec.Struct, frozen=True):
 
 
 class GetCallDurations(NodeRequest[dict[str, DurationHistogram]], frozen=True, tag="call_durations"):
-    """The answer is by command."""
+    """Asks for a histogram of the durations of each command's calls, by the command's name."""
 
 
 def median_durations(settings: Settings, timeout: float) -> dict[str, tuple[float, float]]:

@@ -99,7 +99,10 @@ def collect(settings: Settings, ask: Ask, timeout: float = 2.0, probe: Probe | N
 
 
 def _adapt_steps(report: ClusterReport, settings: Settings) -> None:
-    """A temporary learner and a playground need other commands than the conditions name."""
+    """Rewrite the commands in the report's conditions for a temporary learner or a playground.
+
+    Both need other commands than those that the conditions name.
+    """
     for condition in report.conditions:
         if settings.is_temporary and condition.node_id == settings.node_id:
             condition.steps = steps_for_temporary_learner(condition.steps)
@@ -110,7 +113,10 @@ def _adapt_steps(report: ClusterReport, settings: Settings) -> None:
 
 
 def _describe_from_directory(report: ClusterReport, settings: Settings, timeout: float) -> None:
-    """A single member that needs no node process is not down, unless a condition says that something is wrong."""
+    """Fill in the report from the data directory, for a single member that runs without a node process.
+
+    Such a member is not down, unless a condition says that something is wrong.
+    """
     try:
         status = status_without_node(settings)
     except survivors.SurvivorError:

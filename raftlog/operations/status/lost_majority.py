@@ -83,7 +83,10 @@ def _some(count: int, hosts: list[str]) -> str:
 
 
 def _recovery_steps(member: str, running: list[str]) -> tuple[str, ...]:
-    """`raft recover` refuses while a survivor runs, and needs the others' reports to check whose log is the newest."""
+    """Return the commands that recover the cluster on `member`, each with the host to run it on.
+
+    `raft recover` refuses while a survivor runs, and needs the others' reports to check whose log is the newest.
+    """
     others = [node_id for node_id in running if node_id != member]
     options = "".join(f" --survivor {node_id}.json" for node_id in others)
     return (

@@ -37,7 +37,10 @@ def applied_migrations(alias: str) -> Applied | None:
 
 
 def may_have_unapplied(label: str, applied: Applied) -> bool:
-    """Judge an app by the names of its files, because importing all migrations of a project takes long."""
+    """Return whether the app has a migration file that is not among the applied migrations.
+
+    Only the files' names are read, because importing all migrations of a project takes long.
+    """
     package, _ = MigrationLoader.migrations_module(label)
     try:
         spec = importlib.util.find_spec(package) if package else None
@@ -48,7 +51,7 @@ def may_have_unapplied(label: str, applied: Applied) -> bool:
 
 
 def unapplied_migrations(alias: str) -> list[str]:
-    """Like find_unapplied(), but return [] if that is unknown."""
+    """Return the names of the unapplied migrations, or [] if the database or the migrations cannot be read."""
     try:
         return find_unapplied(alias)
     except (*UNREADABLE, *BROKEN_MIGRATIONS):

@@ -11,7 +11,7 @@ class GetStatus(NodeRequest[NodeStatus], frozen=True, tag="status"):
 
 
 class GetNotReadyReasons(NodeRequest[list[str]], frozen=True, tag="readiness"):
-    """The answer is empty if the host passes its readiness probe."""
+    """Asks why the host fails its readiness probe. The answer is empty if it passes."""
 
 
 class FollowDrainMarker(NodeRequest[None], frozen=True, tag="follow_drain_marker"):
@@ -19,7 +19,7 @@ class FollowDrainMarker(NodeRequest[None], frozen=True, tag="follow_drain_marker
 
 
 class GetMetrics(NodeRequest[str], frozen=True, tag="metrics"):
-    """The answer is in Prometheus's text format."""
+    """Asks for the node's metrics, in Prometheus's text format."""
 
 
 class ThreadDescription(msgspec.Struct, frozen=True):
@@ -31,7 +31,7 @@ class ThreadDescription(msgspec.Struct, frozen=True):
 
 
 class ListThreads(NodeRequest[list[ThreadDescription]], frozen=True, tag="threads"):
-    """The node's own threads come first."""
+    """Asks for a description of each thread in the node's process. The node's own threads come first."""
 
     stacks: bool = False  # whether to include them
 

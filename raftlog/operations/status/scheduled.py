@@ -10,7 +10,10 @@ from raftlog.raft.server.problems import FailureGroup, Problem, WarningCode
 
 
 def scheduled_warnings(counts: StateCounts, last_failed_at: int, states: Mapping[str, State]) -> Iterator[Problem]:
-    """`states` has the state of each schedule, by the name of its command."""
+    """Yield warnings about failed, retrying and overdue calls, and about suspended or held-back schedules.
+
+    `states` has the state of each schedule, by the name of its command.
+    """
     if counts.failed:
         yield Problem(
             WarningCode.FAILED_CALLS,
@@ -52,7 +55,10 @@ def paused_schedules(states: Mapping[str, State]) -> list[str]:
 
 
 def schedule_times(record: Schedule, state: State, earlier: ScheduleTimes | None) -> ScheduleTimes:
-    """The record has only the latest attempt, so after a failure the last success is taken from the `earlier` times."""
+    """Return when a schedule last succeeded and when it is due.
+
+    The record has only the latest attempt, so after a failure the last success is taken from the `earlier` times.
+    """
     if record.last_error:
         last_success_at, due_at = earlier.last_success_at if earlier else None, record.last_run_at
     else:

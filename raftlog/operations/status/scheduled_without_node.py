@@ -36,7 +36,10 @@ class Scheduled(NamedTuple):
 
 
 def inspect(settings: Settings, status: NodeStatus, timeout: float) -> Scheduled:
-    """Blocks for `timeout` seconds at most. `status` is the result of status_without_node()."""
+    """Return the conditions of the scheduled calls and the paused schedules, as read from the database.
+
+    Blocks for `timeout` seconds at most. `status` is the result of status_without_node().
+    """
     if is_drill(status.cluster_id):
         return Scheduled(of_cluster_warnings([Problem(WarningCode.DRILL, DRILL_NOTICE)]), [])
     if not status.last_index:

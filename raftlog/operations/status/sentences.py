@@ -67,7 +67,7 @@ def _margin(voters: int, spare: int) -> str:
 
 
 def sentence(report: ClusterReport) -> str:
-    """One sentence that names the leader."""
+    """Return one sentence that names the leader, or says that there is none."""
     if report.runs_in_clients:
         if any(not condition.node_id for condition in report.conditions):  # something may need a node
             return "No node process runs, so each process that writes acts as the node."

@@ -138,7 +138,10 @@ def summarize(answers: dict[str, StatusAnswer], here: str, known: NodeStatus, se
 
 
 def _may_have_been_removed(node_id: str, newest: NodeStatus) -> bool:
-    """A log that has been compacted no longer shows whether a host was ever a member."""
+    """Return whether the host may once have been a member.
+
+    A log that has been compacted no longer shows whether a host was ever a member.
+    """
     return node_id in newest.former_members or newest.first_index > FIRST_WRITE
 
 
@@ -150,7 +153,7 @@ def _row(
     leader: NodeStatus | None,
     statuses: dict[str, NodeStatus],
 ) -> MemberReport:
-    """One member's row of the report. `member` is its entry in `newest`, the status with the newest members."""
+    """Return one member's row of the report. `member` is its entry in `newest`, the status with the newest members."""
     status, seen_by_leader = answer.status, member if leader else MemberStatus()
     seen_by_others = [each.members.get(node_id, MemberStatus()) for other, each in statuses.items() if other != node_id]
     # Prefer the address where the member responded or was found, then the one in the log or, without a leader, the
@@ -192,7 +195,10 @@ def _row(
 
 
 def _lease_of(node_id: str, status: NodeStatus | None, seen_by_leader: MemberStatus) -> str:
-    """A member knows best whether it has or wants a lease. Only the leader knows why none was granted."""
+    """Return the state of a member's read lease, from its own status or the leader's.
+
+    A member knows best whether it has or wants a lease. Only the leader knows why none was granted.
+    """
     own = status.members.get(node_id, MemberStatus()).lease if status else ""
     return seen_by_leader.lease if seen_by_leader.lease_withheld else own or seen_by_leader.lease
 
@@ -200,7 +206,7 @@ def _lease_of(node_id: str, status: NodeStatus | None, seen_by_leader: MemberSta
 def kind_of(node_id: str, configuration: ConfigurationStatus | None) -> str:
     """Return "voter", "learner", "joining" (becoming a voter), "leaving" or "waiting" (to be added).
 
-    Returns "" if there is no configuration.
+    Return "" if there is no configuration.
     """
     if not configuration:
         return ""
