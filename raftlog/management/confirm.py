@@ -60,7 +60,10 @@ def confirm(output: Output, question: str, options: dict[str, Any]) -> None:
 
 
 def confirm_loss(output: Output, question: str, loss: Loss, options: dict[str, Any]) -> None:
-    """Like confirm(), but if the only copy of some rows is at stake, the user must type their number, not "yes"."""
+    """Ask for confirmation before data is moved aside. Raises CommandError if it is not given.
+
+    If the only copy of some rows is at stake, the user must type their number instead of "yes".
+    """
     if not loss.count:
         # --move-aside also counts as confirmation, because an interrupted run may already have moved the rows.
         confirm(output, question, options | {"noinput": options["noinput"] or options["move_aside"] is not None})

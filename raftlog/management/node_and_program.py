@@ -115,13 +115,13 @@ class _Events:
         signal.raise_signal(signal.SIGCHLD)  # the node may have ended already
 
     def wait(self, *sockets: socket.socket) -> list[int]:
-        """Wait for a signal, the end of a child or a readable socket. Returns the signals that are for the program."""
+        """Wait for a signal, the end of a child or a readable socket. Return the signals that are for the program."""
         if self._read_end not in wait([self._read_end, *sockets]):
             return []
         return [number for number in os.read(self._read_end, 4096) if number in self._forwarded]
 
     def close(self) -> None:
-        """The handlers stay, so that a late signal cannot replace the exit code."""
+        """Close the pipe. The signal handlers stay, so that a late signal cannot replace the exit code."""
         signal.set_wakeup_fd(-1)
         os.close(self._read_end)
         os.close(self._write_end)
@@ -197,7 +197,10 @@ class _Parent:
                 self._signal_child(self._node_pid, signal.SIGINT)
 
     def _wait(self, *sockets: socket.socket) -> list[int]:
-        """Like _Events.wait(), but also collect every child that has ended, including orphans."""
+        """Wait for an event, and return the signals that are for the program.
+
+        Unlike _Events.wait(), this also records a stop signal, and reaps every child that has ended, including orphans.
+        """
         received = self._events.wait(*sockets)
         for number in received:
             if number in STOP_SIGNALS and number not in self._inherited.ignored_signals:

@@ -11,7 +11,11 @@ MAX_SUGGESTIONS: Final = 10
 
 
 def refuse_empty(parser: argparse.ArgumentParser, options: dict[str, Any]) -> None:
-    """An empty value comes from a script's unset variable, and must not select what leaving the option out would."""
+    """Raise CommandError if an option has an empty value.
+
+    Such a value usually comes from an unset variable in a script, and must not have the same effect as leaving the
+    option out.
+    """
     for action in parser._actions:
         value = options.get(action.dest)
         values = value if isinstance(value, list) else [value]

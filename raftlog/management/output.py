@@ -123,7 +123,7 @@ class Output:
 
 
 def table(columns: Sequence[str], rows: Sequence[Sequence[Any]], title: str = "") -> Table:
-    """Numbers are right-aligned; None shows as a dash, a boolean as yes or no."""
+    """Return a table for the terminal. Numbers are right-aligned, None shows as a dash, and a boolean as yes or no."""
     made = Table(
         title=title or None,
         title_justify="left",
@@ -194,7 +194,7 @@ def render_steps(steps: Sequence[Step]) -> RenderableType:
 
 
 def in_plain_text(condition: Found) -> str:
-    """Like render_condition(), but return unwrapped plain text for an error message."""
+    """Render a condition as unwrapped plain text, for an error message."""
     return _as_text(render_condition(condition), 100_000, soft_wrap=True)  # rich crops indented text at the width
 
 

@@ -35,7 +35,7 @@ def refusal_message(settings: conf.Settings, condition: str, reason: str, member
 
 
 def refusal(settings: conf.Settings, error: Exception) -> tuple[str, str, str]:
-    """Explain why the node did not start. Returns the condition's name, the reason, and a member that can help."""
+    """Explain why the node did not start: return the condition's name, the reason, and a member that can help."""
     condition, reason = condition_of(error), f"{type(error).__name__}: {error}"
     member = next((each for each in settings.members if each != settings.node_id), settings.node_id)
     if condition == "log_lost":

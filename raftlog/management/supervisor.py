@@ -82,7 +82,7 @@ def descendants() -> dict[int, int]:
 
 
 def kill(pid: int, number: int) -> bool:
-    """Like os.kill(), but return whether the signal has reached a process."""
+    """Send a signal as os.kill() does, and return whether it has reached a process."""
     try:
         os.kill(pid, number)
     except ProcessLookupError, PermissionError:
@@ -177,7 +177,7 @@ class Processes:
 
     @property
     def exit_code(self) -> int | None:
-        """The command's, as of the last reap(). It is negative after a signal."""
+        """The command's exit code as of the last reap(), or None if it was running. It is negative after a signal."""
         return self._child.returncode
 
     def reap(self) -> None:
@@ -238,7 +238,11 @@ class Supervisor:
         return 128 - code if code < 0 else code
 
     def _end_orphans(self, delay: float) -> None:
-        """A shell ends at SIGTERM and leaves its child behind, which needs the lock or the node to stop cleanly."""
+        """End the processes that the command has left behind, beginning with SIGTERM after `delay` seconds.
+
+        For example, a shell ends at SIGTERM and leaves its child behind, which needs the lock or the node to stop
+        cleanly.
+        """
         terminate_at = now() + delay
         self._kill_at = min(self._kill_at, terminate_at + self._options.orphan_timeout)
         while self._signal_all(0):

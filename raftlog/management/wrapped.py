@@ -26,7 +26,7 @@ class Inherited(NamedTuple):
 
     @property
     def forwarded_signals(self) -> set[int]:
-        """These include the ignored ones, because the command may install a handler.
+        """The signals to forward to the command, including the ignored ones, because the command may install a handler.
 
         In a terminal, Ctrl-Z must suspend the wrapper too, or the shell would keep waiting for it.
         """

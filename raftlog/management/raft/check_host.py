@@ -121,7 +121,10 @@ def certificate_rows(settings: Settings) -> list[Row]:
 
 
 def directory_row(settings: Settings) -> Row:
-    """The data directory, or its nearest existing ancestor, must be writable, and should outlast a deployment."""
+    """Check the data directory, and return the row with the result.
+
+    The directory, or its nearest existing ancestor, must be writable, and should outlast a deployment.
+    """
     directory: Path = settings.data_dir.absolute()
     existing = next(path for path in (directory, *directory.parents) if path.exists())
     if not existing.is_dir() or not os.access(existing, os.W_OK | os.X_OK):
@@ -132,7 +135,10 @@ def directory_row(settings: Settings) -> Row:
 
 
 def database_row(settings: Settings) -> Row:
-    """Fails if `raft run` would refuse the database or the log, or if Litestream writes to the file."""
+    """Check the database, and return the row with the result.
+
+    The check fails if `raft run` would refuse the database or the log, or if Litestream writes to the file.
+    """
     alias = settings.database
     try:
         if problem := litestream_problem(alias):
@@ -150,7 +156,10 @@ def database_row(settings: Settings) -> Row:
 
 
 def migration_rows(settings: Settings) -> list[Row]:
-    """This is only a warning, because the nodes of a new cluster start before its first `migrate`."""
+    """Return a row if the database has unapplied migrations.
+
+    This is only a warning, because the nodes of a new cluster start before its first `migrate`.
+    """
     text = describe_unapplied(settings.database, unapplied_migrations(settings.database))
     return [("migrations", WARNING, text)] if text else []
 

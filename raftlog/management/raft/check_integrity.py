@@ -113,7 +113,7 @@ def finding_as_data(finding: Finding) -> dict[str, Any]:
 
 
 def check_database(alias: str, output: Output) -> tuple[str, list[str]]:
-    """Run the database's own checks. Returns what was checked, and a sentence for each problem."""
+    """Run the database's own checks. Return what was checked, and a sentence for each problem."""
     connection = connections[alias]
     output.line(f"checking database {alias} ({connection.vendor}) …")
     try:

@@ -128,7 +128,10 @@ def _why_behind(settings: Settings) -> str:
 
 
 def _why_needed(settings: Settings) -> str:
-    """A drained voter does not count, because it is about to be stopped."""
+    """Return why the cluster would lack a majority without this host, or "".
+
+    A drained voter does not count, because it is about to be stopped.
+    """
     report = collect(settings, partial(fetch_status, settings, timeout=ANSWER_TIMEOUT), ANSWER_TIMEOUT)
     voters, up = voters_of(report), members_up(report)
     drained = {row.node_id for row in report.members if row.drained}
@@ -189,7 +192,11 @@ def _wait_for_requests(settings: Settings, timeout: float, stream_grace: float, 
 
 
 def _why_not_idle(requests: list[OpenRequest], waited: float) -> str:
-    """The balancer is suspected only if a request has begun after it should have noticed, `waited` seconds ago."""
+    """Return the message for a drained host on which requests are still running, with advice.
+
+    The load balancer is suspected only if a request began after the balancer should have noticed the drain, which was
+    `waited` seconds ago.
+    """
     named = f": {_described(requests)}" if requests else ""
     advice = []
     if any(each.seconds >= waited for each in requests):

@@ -108,7 +108,7 @@ def run(options: dict[str, Any], output: Output) -> None:
 
 
 def prepare(settings: Settings, options: dict[str, Any], output: Output) -> list[str]:
-    """Ask for confirmation and move any earlier log aside. Returns the tables that will be adopted."""
+    """Ask for confirmation and move any earlier log aside. Return the tables that will be adopted."""
     alias = settings.database
     if problem := litestream_problem(alias):
         raise RecoveryError(f"{problem} Nothing was changed.")

@@ -224,7 +224,7 @@ def parse_time(text: str | None, option: str) -> datetime.datetime | None:
 
 
 def _parse_iso_8601(text: str) -> datetime.datetime:
-    """Raises ValueError."""
+    """Parse an ISO 8601 date, with or without a time. Raises ValueError if the text is invalid or ambiguous."""
     normalized = " ".join(text.upper().split()).replace(" UTC", "Z").replace(" Z", "Z")
     if not _UNAMBIGUOUS_TIME.fullmatch(normalized):
         raise ValueError(text)

@@ -155,7 +155,7 @@ def accept_moved_database(settings: Settings, output: Output, options: dict[str,
 def repair_log(
     filesystem: RealFileSystem, plan: RepairPlan, settings: Settings, options: dict[str, Any], output: Output
 ) -> int:
-    """Show the plan and, with --execute, carry it out. The caller locks the directory. Returns the exit code."""
+    """Show the plan and, with --execute, carry it out. The caller locks the directory. Return the exit code."""
     if settings.is_temporary:
         plan.impossible = plan.impossible.replace(REPLACE, REPLACE_TEMPORARY_LEARNER)
     report = as_data(plan)

@@ -142,7 +142,7 @@ def rendered(report: ClusterReport, *, is_verbose: bool = False) -> RenderableTy
 
 
 def cells_of(row: MemberReport) -> dict[str, Any]:
-    """A member's row of the table, by column."""
+    """Return a member's row of the table, by column."""
     disk = row.disk
     return {
         "node": row.node_id,
@@ -163,7 +163,7 @@ def cells_of(row: MemberReport) -> dict[str, Any]:
 
 
 def links(report: ClusterReport) -> list[RenderableType]:
-    """A table of which node can connect to which, unless all can. A dash means that the result is unknown."""
+    """Return a table of which node can connect to which, or nothing if all can. A dash marks an unknown result."""
     rows = report.members
     if not any(error for row in rows for error in row.reaches.values()):
         return []
@@ -177,7 +177,7 @@ def links(report: ClusterReport) -> list[RenderableType]:
 
 
 def releases(report: ClusterReport) -> list[str]:
-    """A line for each database release, with the hosts that have that release."""
+    """Return a line for each database release, with the hosts that have that release."""
     hosts: dict[str, list[str]] = {}
     for row in report.members:
         if row.database:
@@ -186,7 +186,7 @@ def releases(report: ClusterReport) -> list[str]:
 
 
 def role_of(row: MemberReport) -> str:
-    """A member's role, and its kind unless it is a voter."""
+    """Return a member's role, and its kind unless it is a voter."""
     if not (row.reachable or row.up):
         return "unreachable"
     kind = row.kind
