@@ -10,7 +10,11 @@ from raftlog.raft.server.component import Component
 
 
 def components(context: NodeContext) -> Iterator[Component]:
-    """The nodes of a project's tests are not dedicated, and the playground has DEBUG."""
+    """Yield the Mailer if this node should mail ADMINS.
+
+    The nodes of a project's tests get none because they are not dedicated, and those of the playground because it sets
+    DEBUG.
+    """
     settings = context.settings
     if context.is_dedicated and settings.mail_admins and not settings.is_temporary and not django_settings.DEBUG:
         yield Mailer(settings, context.service, context.peers.send)

@@ -68,7 +68,7 @@ class ExchangeAlertState(NodeRequest[AlertState], frozen=True, tag="exchange_ale
 
 
 class StoredState:
-    """This node's copy. Thread-safe."""
+    """This node's copy of the AlertState, which is kept in a file in its data directory. Thread-safe."""
 
     def __init__(self, data_dir: Path) -> None:
         self._path = data_dir / FILE_NAME
@@ -91,16 +91,19 @@ class StoredState:
                     self._path.write_bytes(msgspec.json.encode(merged))
 
     def note_drained(self, node_id: str, is_drained: bool, seen_at: float) -> bool:
-        """Return whether that is news. An observation from before the latest change has no effect."""
+        """Record whether a node is drained, and return whether that differs from the stored state.
+
+        An observation from before the latest change has no effect.
+        """
         if is_drained == self.current.drained.get(node_id, Flag()).is_set:
             return False
         self.merge(AlertState(drained={node_id: Flag(seen_at, is_drained)}))
         return True
 
     def note_due(self, changes: Changes, sender: str, situation: str, now: float) -> bool:
-        """Call this before the attempt to mail them, so that their end is reported even if no attempt succeeds.
+        """Record that a mail about these problems is due, and return whether any of them was not yet recorded.
 
-        Return whether that is news.
+        Call this before the attempt to mail them, so that their end is reported even if no attempt succeeds.
         """
         state = self.current
         unsent = {
@@ -112,7 +115,11 @@ class StoredState:
         return bool(unsent)
 
     def note_mailed(self, changes: Changes, before: AlertState, now: float) -> None:
-        """`before` is the state from which the mail was composed. A mail that was overtaken changes nothing."""
+        """Record that a mail about these changes has been sent.
+
+        `before` is the state from which the mail was composed. A problem whose record has changed since then is left as
+        it is.
+        """
         mailed = {}
         for key in [*changes.present, *changes.ended]:
             previous = before.last_mail(key)

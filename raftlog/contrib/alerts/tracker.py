@@ -28,7 +28,10 @@ REMINDER_INTERVAL: Final = 86_400.0
 
 
 class Tracker:
-    """Every node tracks the problems, so that a change of leader does not restart their minute. Not thread-safe."""
+    """Tracks how long each problem has been present or absent. Not thread-safe.
+
+    Every node does this, so that a change of leader does not restart the minute for which a problem must last.
+    """
 
     def __init__(self) -> None:
         self._present: Problems = {}
@@ -62,7 +65,10 @@ class Tracker:
         self._observe_failures(state, now)
 
     def _observe_failures(self, state: AlertState, now: float) -> None:
-        """A problem that is out of sight, as during a failover, keeps its time."""
+        """Record since when each mailed problem has had a failure that no mail has reported.
+
+        A problem that is missing from the current report, as during a failover, keeps its time.
+        """
         mailed = state.still_open()
         since = {key: time for key, time in self._new_failure_since.items() if key in mailed}
         for key in mailed.keys() & self._present.keys():
