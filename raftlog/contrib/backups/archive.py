@@ -38,7 +38,7 @@ class Piece(msgspec.Struct, frozen=True):
         return self.position_at(self.batches[-1].last_index)
 
     def position_at(self, index: int) -> LogPosition:
-        """`index` is that of the previous entry, or of one in this piece."""
+        """Return the position of the entry at `index`, which must be in this piece or be the entry just before it."""
         if index == self.previous.index:
             return self.previous
         return LogPosition.in_batch(next(batch for batch in self.batches if index <= batch.last_index), index)
@@ -52,7 +52,10 @@ def write_piece(file: BinaryIO, piece: Piece, key: bytes) -> None:
 
 
 def read_piece(file: BinaryIO, name: str, keys: Keys) -> Piece:
-    """Raises DamagedFile, another BackupError, or WrongSignature."""
+    """Read and validate a piece, and check its signature unless `keys` is None.
+
+    Raises DamagedFile, another BackupError, or WrongSignature.
+    """
     if file.read(len(MAGIC)) != MAGIC:
         raise DamagedFile(f"{name} is not a file of archived entries")
     checksum, signed, data = file.read(4), file.read(SIGNATURE_BYTES), file.read()
@@ -76,7 +79,7 @@ def read_piece(file: BinaryIO, name: str, keys: Keys) -> Piece:
 
 
 def save_piece(store: BackupStore, piece: Piece, key: bytes) -> StoredPiece:
-    """Raises BackupError."""
+    """Sign a piece and save it in the store. Raises BackupError."""
     file, stored = io.BytesIO(), StoredPiece(piece.last, piece.previous, new_id())
     write_piece(file, piece, key)
     store.save(stored, file)
@@ -84,7 +87,10 @@ def save_piece(store: BackupStore, piece: Piece, key: bytes) -> StoredPiece:
 
 
 def read_stored_piece(store: BackupStore, stored: StoredPiece, keys: Keys) -> Piece:
-    """Raises the errors of read_piece(). A signature does not cover the name, by which pieces are chosen."""
+    """Read a piece from the store, and check that its contents match its name.
+
+    Pieces are chosen by name, which the signature does not cover. Raises the errors of read_piece().
+    """
     piece = read_piece(io.BytesIO(store.storage.read(store.path_of(stored))), stored.name, keys)
     if (piece.cluster_id, piece.previous, piece.last) != (store.cluster_id, stored.previous, stored.last):
         raise DamagedFile(

@@ -28,7 +28,10 @@ READ_BYTES: Final = 1 << 20
 
 
 class Archiver:
-    """The methods raise RaftlogError, OSError and DatabaseError. Two threads may call them, as two nodes may."""
+    """Saves this node's committed entries in the archive.
+
+    The methods raise RaftlogError, OSError and DatabaseError. Two threads may call them, as two nodes may.
+    """
 
     def __init__(self, settings: Settings, log: CommittedLog) -> None:
         self._settings = settings
@@ -76,7 +79,11 @@ class Archiver:
             previous = head.last
 
     def _start_without_head(self, store: BackupStore, listing: Listing, origin: Origin) -> LogPosition:
-        """The archive is new, has fallen behind this node's log, or was continued by another node or by a copy."""
+        """Return the position after which to archive, if this node's log continues none of the archive's heads.
+
+        That happens if the archive is new, has fallen behind this node's log, or was continued by another node or by a
+        copy of the cluster. A gap is recorded if the log begins after all heads.
+        """
         state = self._log.state()
         for position in sorted({piece.previous for piece in store.pieces()}, reverse=True):
             if state.base.index < position.index <= state.commit_index and self._log.contains(position):
@@ -86,7 +93,10 @@ class Archiver:
         return state.base
 
     def _fill_gaps(self, store: BackupStore, listing: Listing, origin: Origin, heads: list[StoredPiece]) -> None:
-        """A node that has caught up from a snapshot lacks entries that this one may have. Adds to `heads`."""
+        """Archive the entries of each recorded gap that this node's log can fill, and add the new pieces to `heads`.
+
+        A gap arises when a node that has caught up from a snapshot lacks entries, which this one may have.
+        """
         state = self._log.state()
         for marker, index in sorted(listing.gaps.items(), key=lambda gap: gap[1]):
             if state.base.index < index <= state.commit_index:

@@ -22,7 +22,7 @@ def find_problems(settings: Settings) -> Iterator[CheckMessage]:
 
 
 def check_storage(settings: Settings) -> Iterator[CheckMessage]:
-    """E004: BACKUP_STORAGE is not an alias in STORAGES."""
+    """Yield E004 if BACKUP_STORAGE is not an alias in STORAGES."""
     known = django_settings.STORAGES
     if settings.backup_storage and settings.backup_storage not in known:
         message = f"RAFTLOG['BACKUP_STORAGE'] is {settings.backup_storage!r}, which is not in STORAGES."
@@ -30,7 +30,7 @@ def check_storage(settings: Settings) -> Iterator[CheckMessage]:
 
 
 def check_encryption(settings: Settings) -> Iterator[CheckMessage]:
-    """E030: BACKUP_ENCRYPTION_KEYS is set, but this host cannot encrypt."""
+    """Yield E030 if BACKUP_ENCRYPTION_KEYS is set, but this host cannot encrypt."""
     if settings.backup_encryption_keys:
         try:
             load_identities(settings)
@@ -39,7 +39,7 @@ def check_encryption(settings: Settings) -> Iterator[CheckMessage]:
 
 
 def check_published_storage(settings: Settings) -> Iterator[CheckMessage]:
-    """E025: the backups are among the files that the site serves (rule: private copies)."""
+    """Yield E025 if the backups are among the files that the site serves (rule: private copies)."""
     alias = settings.backup_storage
     if alias and (reason := why_storage_is_published(alias, settings.cluster)):
         message = f"The site could publish the backups in STORAGES[{alias!r}], because {reason}."

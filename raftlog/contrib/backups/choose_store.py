@@ -27,7 +27,7 @@ class StoredCluster(NamedTuple):
     last: LogPosition
 
     def as_data(self) -> dict[str, Any]:
-        """Raises BackupError."""
+        """Describe the cluster's origin and its backups as plain data. Raises BackupError."""
         snapshots = self.listing.snapshots
         if self.origin.is_empty:
             origin = "founded empty"

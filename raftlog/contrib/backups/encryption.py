@@ -110,7 +110,11 @@ def _decrypt(transfer: _Transfer, settings: Settings, name: str) -> None:
 
 
 def _is_wrong_key(error: Exception) -> bool:
-    """pyrage has no class for this error, so provoke one and compare the messages, whatever their wording is."""
+    """Return whether a decryption error means that none of the keys fits.
+
+    pyrage has no class for this error, so this function provokes one and compares the messages, whatever their wording
+    is.
+    """
     pyrage = _import_pyrage()
     generate = pyrage.x25519.Identity.generate
     try:
@@ -154,11 +158,14 @@ class _Transfer:
             raise
 
     def flush(self) -> None:
-        """The owner of the target flushes it."""
+        """Do nothing, because the owner of the target flushes it."""
 
 
 def _temporary_file(size: int, settings: Settings) -> contextlib.AbstractContextManager[BinaryIO]:
-    """Put a large file on the disk of DATA_DIR, because the system's temporary directory may be in memory."""
+    """Return a temporary file for `size` bytes, which is in memory if that is small.
+
+    A large one goes on the disk of DATA_DIR, because the system's temporary directory may be in memory.
+    """
     if size <= _MAX_BYTES_IN_MEMORY:
         return io.BytesIO()
     data_dir = settings.data_dir.absolute()

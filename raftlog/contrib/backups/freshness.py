@@ -26,7 +26,10 @@ def confirm_up_to_date(settings: Settings) -> None:
 
 
 def _is_only_member(settings: Settings) -> bool:
-    """The log decides, because the MEMBERS of a removed host may name only itself."""
+    """Return whether this host is the only member, according to its log.
+
+    The settings cannot tell, because the MEMBERS of a removed host may name only itself.
+    """
     try:
         survivor = read_directory(settings.data_dir)
     except SurvivorError:

@@ -47,7 +47,10 @@ class StoredHistory:
             bisect.insort(self.snapshots, file)
 
     def contains(self, position: LogPosition) -> bool | None:
-        """Return None if no readable file has an entry at that index. Raises BackupError."""
+        """Return whether this history has the entry, or None if no readable file has an entry at that index.
+
+        Raises BackupError.
+        """
         if position.index in self.positions:
             return self.positions[position.index] == position
         try:
@@ -98,7 +101,11 @@ def find_histories(store: BackupStore, listing: Listing) -> list[StoredHistory]:
 
 
 def _sort(store: BackupStore, files: list[StoredFile], *, requires_proof: bool) -> list[StoredHistory]:
-    """`files` begins with the newest. Nothing can link the files on either side of a gap in the archive."""
+    """Group the files, which begin with the newest, into histories.
+
+    Nothing can link the files on either side of a gap in the archive, so they count as one history unless
+    `requires_proof` is set.
+    """
     accepted = (True,) if requires_proof else (True, None)
     histories: list[StoredHistory] = []
     for file in files:

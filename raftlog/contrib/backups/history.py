@@ -15,7 +15,7 @@ from raftlog.snapshots.signing import signing_keys
 
 
 def open_archive(settings: Settings, source: LogSource, limits: dict[str, int], last_index: int) -> Archive:
-    """KeptEntries describes the arguments."""
+    """Return the archive from which history() reads older entries. KeptEntries describes the arguments."""
     return ArchivedEntries(settings, source, limits, last_index)
 
 
@@ -28,7 +28,10 @@ class _UsablePiece(NamedTuple):
 
 
 class ArchivedEntries:
-    """Only one thread may use this. The methods raise BackupError, WrongSignature and the errors of the source."""
+    """Reads the archived entries of this host's log, for history().
+
+    Only one thread may use this. The methods raise BackupError, WrongSignature and the errors of the source.
+    """
 
     def __init__(self, settings: Settings, source: LogSource, limits: dict[str, int], last_index: int) -> None:
         self._settings = settings
@@ -91,7 +94,10 @@ class ArchivedEntries:
         return [batch.slice(batch.first_index, last) for batch in piece.batches if batch.first_index <= last]
 
     def _piece_with(self, index: int) -> _UsablePiece | None:
-        """Pieces may overlap, because a new leader may archive entries again."""
+        """Return a piece that has the entry at `index`, or None.
+
+        Pieces may overlap, because a new leader may archive entries again.
+        """
         end = bisect.bisect_right(self._pieces, index, key=lambda piece: piece.first_index)
         earlier = (self._pieces[position] for position in reversed(range(end)))
         return next((piece for piece in earlier if index <= piece.last_index), None)

@@ -47,7 +47,7 @@ def make_private_and_durable(storage: FileSystemStorage, name: str, settings: Se
 
 
 def _group_mode(storage: FileSystemStorage) -> int:
-    """The group's bits of the storage's own `file_permissions_mode`. FILE_UPLOAD_PERMISSIONS does not count."""
+    """Return the group's bits of the storage's own `file_permissions_mode`. FILE_UPLOAD_PERMISSIONS does not count."""
     return own_file_mode(storage) & 0o060
 
 

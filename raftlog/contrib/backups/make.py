@@ -78,7 +78,10 @@ def describe_here(settings: Settings) -> Describe:
 
 
 def describe_from_directory(settings: Settings, index: int, term: int) -> LogBase:
-    """Raises BackupError if the data directory cannot be read, or if its log has a different entry at `index`."""
+    """Describe the applied entry at `index` from the log on disk, for when no node is running.
+
+    Raises BackupError if the data directory cannot be read, or if its log has a different entry at `index`.
+    """
     try:
         with closing(open_for_reading(settings.data_dir)) as store:
             log = load_raft_log(store)
@@ -170,7 +173,11 @@ def _lock(directory: Path, timeout: float) -> Callable[[], None]:
 
 
 def _own_store(settings: Settings, storage: BackupStorage) -> BackupStore:
-    """A restored database has the former cluster's ID at first, and must not add to its backups or prune them."""
+    """Return the store for the backups of this host's cluster, and record the cluster's origin there if necessary.
+
+    Raises ClusterNotBegun until the database belongs to that cluster: a restored database has the former cluster's ID
+    at first, and must not add to its backups or prune them.
+    """
     cluster_id = own_cluster_id(settings)
     store = BackupStore(storage, settings.cluster, cluster_id)
     listing = store.listing()  # fails before the snapshot is made if the storage is unusable
@@ -183,7 +190,10 @@ def _own_store(settings: Settings, storage: BackupStorage) -> BackupStore:
 
 
 def is_in_log_here(settings: Settings, position: LogPosition) -> bool | None:
-    """Like CommittedLog.contains(), for processes other than the node. Raises DatabaseError."""
+    """Return whether this host's cluster has committed an entry, or None if that is unknown.
+
+    This is CommittedLog.contains() for processes other than the node. Raises DatabaseError.
+    """
     try:
         return send(settings, ContainsEntry(position), timeout=TIMEOUT)
     except NodeUnavailable:
@@ -217,7 +227,7 @@ def verify_storage(
 ) -> tuple[SnapshotHeader, int]:
     """Verify the newest backup of a cluster, and the archive after it, using a copy in `directory`.
 
-    Returns the backup's header, and the number of archived entries that follow the backup. Raises BackupError,
+    Return the backup's header, and the number of archived entries that follow the backup. Raises BackupError,
     WrongSignature.
     """
     keys = signing_keys(settings.backup_secrets)

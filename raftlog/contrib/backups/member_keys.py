@@ -55,7 +55,7 @@ class MemberKeys(Component):
         return {"parts": {PART: {"keys": self._fingerprints}}}
 
     def refresh(self) -> None:
-        """Raises OSError."""
+        """Set or remove the marker, according to whether this node or a peer has keys. Raises OSError."""
         with self._refreshing:
             if self._fingerprints:
                 _set_marker(self._data_dir)
@@ -72,7 +72,10 @@ class MemberKeys(Component):
 
 
 def _keys_in(status: NodeStatus) -> list[str]:
-    """Raises KeyUnavailable if the node could not report its keys, which must not be taken for having none."""
+    """Return the fingerprints of the backup keys in a node's status.
+
+    Raises KeyUnavailable if the node could not report its keys, which must not be taken for having none.
+    """
     if any(each.fields.get("job") == _REPORTING_KEYS for each in status.warnings):
         raise KeyUnavailable(f"node {status.node_id} cannot report its keys for backups. See `manage.py raft status`")
     return backup_status(status).keys
@@ -94,7 +97,7 @@ def _update_marker(data_dir: Path, members: Collection[str], keys_of: Callable[[
 
 
 def compare_keys_with_node(settings: Settings) -> None:
-    """For other processes beside a running node: update the marker, and check that the node could decrypt their files.
+    """Update the marker, and check that this host's running node could decrypt the files that this process stores.
 
     A node without any setting for backups does not maintain the marker itself. Raises KeyUnavailable, NodeUnavailable,
     RequestFailed, OSError.

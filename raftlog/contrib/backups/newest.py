@@ -30,7 +30,10 @@ SEARCH_INTERVAL: Final = 6 * 3600.0  # seconds between searches for other cluste
 
 
 class NewestBackup(Component):
-    """The fields need no lock because each update is a single assignment."""
+    """Lists the storage in a thread, and reports the cluster's newest backup.
+
+    The fields need no lock because each update is a single assignment.
+    """
 
     def __init__(
         self, settings: Settings, log: CommittedLog, on_death: OnDeath, comparison: StorageComparison | None = None
@@ -65,7 +68,10 @@ class NewestBackup(Component):
         return {"parts": {PART: {"last_backup": last_backup}}}
 
     def _unrestored_clusters(self) -> list[str]:
-        """If this cluster was founded empty, return the unrelated ones, whose backups may have the site's data."""
+        """Return the IDs of the unrelated clusters with backups in the storage, if this cluster was founded empty.
+
+        Their backups may have the site's data.
+        """
         origin = self._origin
         if origin is None or not origin.is_empty:
             return []
@@ -87,7 +93,7 @@ class NewestBackup(Component):
             self.wake()
 
     def join(self, timeout: float) -> list[str]:
-        """Don't wait, because the storage may hang. The thread no longer reads the log."""
+        """Return without waiting for the thread, because the storage may hang. The thread no longer reads the log."""
         return []
 
     def _main(self, set_status: SetStatus) -> None:

@@ -59,7 +59,10 @@ class RestorePlan:
         return self.ranges[-1].last_index
 
     def entries(self, keys: Keys) -> Iterator[EntryBatch]:
-        """Raises UnreachableGoal if a file is damaged, another BackupError, or WrongSignature."""
+        """Yield the archived entries that follow the backup.
+
+        Raises UnreachableGoal if a file is damaged, another BackupError, or WrongSignature.
+        """
         for history, previous, last_index in self.ranges:
             reached = previous
             try:
@@ -71,7 +74,9 @@ class RestorePlan:
 
 
 def plan_restore(history: StoredHistory, goal: Goal, keys: Keys, earlier: Sequence[BackupStore] = ()) -> RestorePlan:
-    """`earlier` are the related clusters that were founded before this one, the newest first.
+    """Return the backup and the archived entries that lead to the goal.
+
+    `earlier` are the related clusters that were founded before this one, the newest first.
 
     Raises UnreachableGoal, another BackupError, or WrongSignature.
     """
@@ -150,9 +155,9 @@ def _plan_to(
 def _plan_in_former_cluster(
     history: StoredHistory, index: int, earlier: Sequence[BackupStore]
 ) -> tuple[LogPosition, RestorePlan] | None:
-    """Until a cluster has made a backup, its archive continues the files of a former cluster.
+    """Return an entry that this history shares with a former cluster, and the plan up to that entry, or None.
 
-    Return an entry that both have, and the plan up to there.
+    Until a cluster has made a backup, its archive continues the files of a former cluster.
     """
     for number, store in enumerate(earlier, 1):
         for former in find_histories(store, store.listing()):

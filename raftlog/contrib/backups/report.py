@@ -38,5 +38,8 @@ class BackupStatus(Struct, kw_only=True):
 
 
 def backup_status(status: CommonStatus | ClusterReport) -> BackupStatus:
-    """A report has only `last_backup`, which is the newest that any member has found."""
+    """Return this part's field of a node's status or of the cluster's report.
+
+    A report has only `last_backup`, which is the newest that any member has found.
+    """
     return msgspec.convert(status.parts.get(PART, {}), BackupStatus)

@@ -26,7 +26,10 @@ class _SavedKeys(msgspec.Struct, frozen=True):
 
 
 def save_keys(settings: Settings, header: SnapshotHeader, counters: Counters) -> None:
-    """Call this before the backup with this header replaces the database. Raises OSError."""
+    """Save the key counters in the file beside DATA_DIR.
+
+    Call this before the backup with this header replaces the database. Raises OSError.
+    """
     saved = _SavedKeys([_position(settings), (header.cluster_id, header.index, header.term)], counters)
     path = _path(settings)
     part = path.with_name(f"{path.name}.part")
@@ -38,7 +41,10 @@ def save_keys(settings: Settings, header: SnapshotHeader, counters: Counters) ->
 
 
 def load_saved_keys(settings: Settings) -> Counters:
-    """Return nothing if a node has run since, because its database then shows the keys. Raises BackupError, OSError."""
+    """Return the key counters that an earlier restore has saved.
+
+    They are empty if a node has run since, because its database then shows the keys. Raises BackupError, OSError.
+    """
     path = _path(settings)
     if not path.exists():
         return {}

@@ -89,7 +89,10 @@ class BackupSchedule(Component):
         return max(self._settings.backup_interval or BACKUP_TIMEOUT, POLL_INTERVAL)
 
     def _poll_interval(self) -> float:
-        """The first backup is due at once, because even a node that soon stops archives its entries."""
+        """Return the seconds between two checks of whether a backup is due.
+
+        The first backup is due at once, because even a node that soon stops archives its entries.
+        """
         return min(POLL_INTERVAL, self._settings.backup_interval or math.inf, self._first_backup_delay or math.inf)
 
     def status(self) -> dict[str, Any]:
@@ -113,7 +116,10 @@ class BackupSchedule(Component):
         return self._backup_thread.unchanged_for > self._backup_timeout
 
     def _is_archive_stuck(self) -> bool:
-        """A long round is not a failure while it keeps storing pieces, as after an outage or a large upload."""
+        """Return whether archiving has made no progress for longer than its interval.
+
+        A long round is not a failure while it keeps storing pieces, as after an outage or a large upload.
+        """
         if self._archive_thread is None:
             return False
         without_progress = min(self._archive_thread.unchanged_for, clock.monotonic() - self._archiver.saved_at)
@@ -238,7 +244,7 @@ class BackupSchedule(Component):
     def _repeat(
         self, what: str, interval: Callable[[], float], work: Callable[[BackupStorage], None], set_status: SetStatus
     ) -> None:
-        """Body of both threads."""
+        """Call `work` after each interval until the node stops, and record its failures. Both threads run this loop."""
         set_status(f"waiting for the next {what}")
         with closing(BackupStorage(self._settings, self._settings.backup_storage)) as storage:
             while not self.stopping.wait(interval()):

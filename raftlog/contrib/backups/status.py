@@ -75,7 +75,7 @@ def conditions(report: ClusterReport, settings: Settings) -> Iterator[Found]:
 
 
 def _of_backups(report: ClusterReport) -> Iterator[Found]:
-    """The leader's view counts, because it makes the backups."""
+    """Yield the conditions of the backups and the archive. The leader's view counts, because it makes the backups."""
     leader = next((row for row in report.members if row.node_id == report.leader_id), None)
     if leader is None or not (stored := backup_status(leader).last_backup):
         return
@@ -108,7 +108,10 @@ def _of_backup_storages(report: ClusterReport) -> Iterator[Found]:
 
 
 def _of_backup_keys(report: ClusterReport) -> Iterator[Found]:
-    """Only the first key encrypts, so the lists may differ in other ways, as they do during a rotation."""
+    """Yield a condition if one member cannot decrypt the files of another.
+
+    Only the first key encrypts, so the lists may differ in other ways, as they do during a rotation.
+    """
     members = [row for row in report.members if row.logged_address and row.cluster_id == report.cluster_id]
     keys = {row.node_id: backup_status(row).keys for row in members}
     details = []

@@ -248,7 +248,10 @@ class BackupStorage:
             raise
 
     def _refuse_interrupted(self, path: str, download: _Download) -> None:
-        """A lost connection can look like the end of the file, but a second attempt would not end at the same byte."""
+        """Raise ConnectionError if a download has ended early because its connection was lost.
+
+        A lost connection can look like the end of the file, but a second attempt would not end at the same byte.
+        """
         if download.has_ended and download.received < download.total and self._read_back(path)[0] != download.received:
             raise ConnectionError(f"the download ended after {download.received} of {download.total} bytes")
 
@@ -310,7 +313,10 @@ def _create_storage(alias: str) -> Storage:
 
 
 def _may_be_existing_directory(error: Exception) -> bool:
-    """SFTP has no code for that, and reports a general failure."""
+    """Return whether the error may mean that a directory already exists.
+
+    SFTP has no code for that, and reports a general failure.
+    """
     return isinstance(error, FileExistsError) or (type(error) is OSError and error.errno is None)
 
 

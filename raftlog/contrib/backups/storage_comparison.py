@@ -38,7 +38,10 @@ class _Missing(NamedTuple):
 
 
 class StorageComparison:
-    """One thread calls compare(). Any thread may read `lacks_files_of`."""
+    """Compares this node's listing of the storage with those that its peers report.
+
+    One thread calls compare(). Any thread may read `lacks_files_of`.
+    """
 
     def __init__(self, peers: Callable[[], list[str]], send: SendToPeer) -> None:
         self.lacks_files_of: list[str] = []

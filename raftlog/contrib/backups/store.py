@@ -113,7 +113,10 @@ class BackupStore:
         return marker
 
     def compare_with_log(self, contains: Contains) -> Listing:
-        """Like listing(), but first record a conflict if a recent file contradicts the log (rule: one history)."""
+        """Return the store's listing, after comparing its recent files with the log.
+
+        A file that contradicts the log is recorded as a conflict (rule: one history).
+        """
         listing = self.listing()
         recent = sorted(listing.snapshots, key=lambda file: file.made_at)[-COMPARED_BACKUPS:]
         if not listing.conflicts and any(contains(file.last) is False for file in recent + listing.heads):
@@ -132,7 +135,10 @@ class BackupStore:
         self.storage.delete(self._marker_path(name))
 
     def _save_marker(self, name: str) -> None:
-        """Only the name has a meaning, so a marker needs no key to be read, and cannot be incomplete."""
+        """Save a marker file with this name.
+
+        Only the name has a meaning, so a marker needs no key to be read, and cannot be incomplete.
+        """
         self.storage.save(self._marker_path(name), io.BytesIO(f"{socket.gethostname()}\n".encode()))
 
     def _marker_path(self, name: str) -> str:
@@ -140,5 +146,5 @@ class BackupStore:
 
 
 def stores_of(storage: BackupStorage, cluster: str) -> list[BackupStore]:
-    """The stores of all clusters of this name that have a directory in the storage. Raises BackupError."""
+    """Return the stores of all clusters of this name that have a directory in the storage. Raises BackupError."""
     return [BackupStore(storage, cluster, cluster_id) for cluster_id in storage.listdir(cluster)[0]]

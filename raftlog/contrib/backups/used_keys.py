@@ -52,7 +52,10 @@ class UsedKeys(NamedTuple):
 def find_used_keys(
     settings: Settings, path: Path, entries: Iterable[EntryBatch], later: LaterFiles | None, on_progress: Progress
 ) -> UsedKeys:
-    """`path` and `entries` are what will be restored. Raises SnapshotError or OSError only if these cannot be read."""
+    """Return the key counters to raise, so that a restored cluster does not issue a primary key again.
+
+    `path` and `entries` are what will be restored. Raises SnapshotError or OSError only if these cannot be read.
+    """
     header = read_header(path)
     with closing(sqlite3.Connection("", isolation_level=None)) as temporary:
         search = _Search(settings, temporary, on_progress)
@@ -64,7 +67,10 @@ def find_used_keys(
 
 
 class _Search:
-    """`temporary` is an empty database, in which the fragments of large transactions are put together."""
+    """Collects the highest key counters from the backups, the archive and the database.
+
+    `temporary` is an empty database, in which the fragments of large transactions are put together.
+    """
 
     def __init__(self, settings: Settings, temporary: sqlite3.Connection, on_progress: Progress) -> None:
         self._settings = settings
@@ -102,7 +108,11 @@ class _Search:
         return last
 
     def read_database(self, header: SnapshotHeader, restored: LogPosition) -> bool:
-        """Return UsedKeys.has_database."""
+        """Add the key counters of this host's database, and those that an earlier restore has saved.
+
+        Return the value for UsedKeys.has_database: whether this is a live database of the backup's cluster, or of a
+        successor, that has reached the restored entry.
+        """
         alias = self._settings.database
         self._add(load_saved_keys(self._settings).items())
         try:

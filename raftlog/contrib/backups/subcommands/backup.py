@@ -240,7 +240,10 @@ def show_cluster(
 
 
 def resolve_conflict(settings: Settings, options: dict[str, Any], output: Output) -> None:
-    """If the copy is still running, the nodes record the conflict again."""
+    """Carry out --delete-history or --clear-conflict, for a storage that has files from a copy of the cluster.
+
+    If the copy is still running, the nodes record the conflict again.
+    """
     if not options["storage"]:
         raise CommandError("--delete-history and --clear-conflict require --storage NAME.")
     with closing(BackupStorage(settings, options["storage"])) as storage:

@@ -199,7 +199,7 @@ def show_plan(settings: Settings, plan: RestorePlan, goal: Goal, output: Output)
 
 
 def show_consequences(settings: Settings, used: UsedKeys, output: Output) -> list[str]:
-    """Say what the restore leaves out, and which keys it may issue again. Returns the warnings among that."""
+    """Say what the restore leaves out, and which keys it may issue again. Return the warnings among that."""
     others = describe_databases(other_databases(settings.database))
     if others:
         output.line(f"Only DATABASES[{settings.database!r}] is restored, and not {others}.")
@@ -240,7 +240,10 @@ def command_to_reach(error: UnreachableGoal, chosen: BackupStore, options: dict[
 
 
 def refuse_drill_over_member(settings: Settings) -> None:
-    """A drill would answer the site's requests at the member's address, beside the member's cluster."""
+    """Raise BackupError if the data directory belongs to a cluster that is not a drill.
+
+    A drill would answer the site's requests at the member's address, beside the member's cluster.
+    """
     if not (settings.data_dir / METADATA).exists():
         return
     metadata = find_metadata(settings.data_dir)
