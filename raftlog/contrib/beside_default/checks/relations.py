@@ -93,7 +93,11 @@ def _hint(relations: list[Any]) -> str:
 
 
 def _advise_whole_database(required: set[str], sufficient: set[str]) -> Iterator[str]:
-    """Yield that advice if the apps that must be replicated, or those that would end all crossing, have most tables."""
+    """Yield the advice to replicate the whole database, if most tables would have to be replicated anyway.
+
+    That is judged by the apps that must be replicated (`required`), and by those that would end all crossing relations
+    (`sufficient`).
+    """
     tables = [
         model
         for model in apps.get_models(include_auto_created=True)

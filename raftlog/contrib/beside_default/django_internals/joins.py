@@ -81,9 +81,10 @@ def limit_implicit_joins(are_apart: Callable[[type[Model], type[Model]], bool]) 
 
 
 def order_by_primary_keys(are_apart: Callable[[type[Model], type[Model]], bool]) -> None:
-    """Where Django names a primary key that refers to a model that is apart, order by its value. Call this once.
+    """Order by the key's own value where Django orders by a primary key that refers to a model in the other database.
 
-    The name stands for the Meta.ordering of the target. A project that asks for that must not get another order.
+    The key's name would otherwise stand for the Meta.ordering of the target. A project that asks for that ordering
+    itself must not get another, so only Django's own calls are changed. Call this once.
     """
     add_ordering = Query.add_ordering
 

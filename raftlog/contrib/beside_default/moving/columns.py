@@ -45,7 +45,7 @@ class Column:
         return value
 
     def comparable(self, value: Any) -> Any:
-        """Return what a digest is to cover of a result of read()."""
+        """Return a result of read() in the form that a digest hashes."""
         return value
 
 

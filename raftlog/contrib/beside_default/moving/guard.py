@@ -69,7 +69,10 @@ def _describe(model: type[Model], table: str, direction: MoveDirection) -> str:
 
 @async_unsafe
 def _waiting_tables(model: type[Model], direction: MoveDirection, is_replicated: IsReplicated) -> list[str] | None:
-    """Return None if neither database can tell, and the model is read from a third one."""
+    """Return the model's tables that are waiting for `raft move`.
+
+    Return None if neither database can tell, and the model is read from a third one.
+    """
     if not (tables := _tables_of(model)):
         return []
     copy = LocalCopy(current_settings().database)

@@ -227,7 +227,10 @@ class _Comparison:
 
     @cached_property
     def _unapplied_code(self) -> dict[str, str]:
-        """Likewise, with the source of each migration that has operations other than Django's declarative ones."""
+        """The code of each unapplied migration, by the migration's name.
+
+        That is its SQL and, if it has operations other than Django's declarative ones, its source.
+        """
         return {name: f"{sql} {source}" for name, sql, source in self._unapplied}
 
     @cached_property

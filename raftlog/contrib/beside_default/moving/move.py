@@ -64,7 +64,7 @@ def _arrivals(direction: MoveDirection) -> dict[str, Record]:
 
 
 def create_new_tables(direction: MoveDirection, models: list[type[Model]], migrated: Apps) -> list[type[Model]]:
-    """Create the models' missing new tables, in the form that `migrated` has. Returns the created models."""
+    """Create the models' missing new tables, in the form that `migrated` has. Return the created models."""
     absent = [model for model in models if model._meta.db_table not in direction.target.tables]
     if not absent:
         return []

@@ -87,7 +87,7 @@ def _begins_to_wait(direction: MoveDirection, table: str) -> bool:
 
 
 def create_missing(direction: MoveDirection, waiting: set[str], migrated: Apps) -> list[type[Model]]:
-    """Create the tables that the applied migrations, whose models `migrated` has, skipped. Returns their models."""
+    """Create the tables that the applied migrations, whose models `migrated` has, skipped. Return their models."""
     alias = direction.target.alias
     if not waiting or not (absent := waiting - DatabaseView(alias).tables):
         return []

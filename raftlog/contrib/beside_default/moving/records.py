@@ -78,7 +78,7 @@ def read(alias: str) -> Records:
 
 
 def replace(alias: str, tables: Collection[str], states: Collection[State], added: Collection[Record] = ()) -> None:
-    """In one transaction, delete these tables' records that have one of these states, and add others."""
+    """Delete these tables' records that have one of these states, and add others, in one transaction."""
     recorder = MigrationRecorder(connections[alias])
     found = {key: Record.parse(name) for key, name in _names(recorder).items()} if tables else {}
     deleted = [key for key, record in found.items() if record.table in tables and record.state in states]

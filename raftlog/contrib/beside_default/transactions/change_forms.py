@@ -53,7 +53,11 @@ def bulk_deletion(model: type[Model], request: HttpRequest) -> AbstractContextMa
 
 
 def on_form_of_formset(model: type[Model]) -> None:
-    """The admin validates all inlines before it saves anything, which the project may do in a block of its own."""
+    """Begin the change form's transaction on `default` if an inline's model is not replicated.
+
+    This happens as early as the inline's form, because the admin validates all inlines before it saves anything, and
+    the project may do the saving in a block of its own.
+    """
     if _after_form.get() is not None and not is_replicated(model):
         _begin_on_default()
 
@@ -72,7 +76,10 @@ def _begin_before_write(
 
 
 def _begin_on_default() -> None:
-    """A block that the project has opened there is its own decision."""
+    """Begin a transaction on `default` that lasts until the change form ends, unless one is already open.
+
+    A block that the project has opened there is its own decision.
+    """
     if (stack := _after_form.get()) is not None and not connections[DEFAULT_DB_ALIAS].in_atomic_block:
         stack.enter_context(transaction.atomic(using=DEFAULT_DB_ALIAS))
 

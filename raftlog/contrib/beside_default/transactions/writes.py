@@ -120,7 +120,10 @@ def action_scope() -> Iterator[None]:
 
 
 def defer_past_action(function: Callable[[], None]) -> bool:
-    """If an action's transaction is open, call the function after its commit or rollback, and return True."""
+    """Call the function after the admin action's transaction has committed or rolled back.
+
+    Return False, without calling it, if no such transaction is open.
+    """
     afterwards = _after_action.get()
     if afterwards is None or Origin.REQUEST not in _origins(connections[current_settings().database]):
         return False

@@ -20,7 +20,7 @@ class ScratchProgress(msgspec.Struct, frozen=True, tag=True):
 
 
 class ScratchResult(msgspec.Struct, frozen=True, tag=True):
-    """Each item is a sentence for the user."""
+    """What went wrong when the scratch databases were migrated. Each item is a sentence for the user."""
 
     failures: list[str] = []
     warnings: list[str] = []  # what could not be checked or removed

@@ -37,7 +37,7 @@ _CHANGED_PATHS: Final = {
 
 
 def confine_to(directory: Path) -> None:
-    """For the rest of this process, keep uploads and temporary files in the directory, and write nowhere else."""
+    """Keep uploads and temporary files in the directory, and write nowhere else, for the rest of this process."""
     tempfile.tempdir = str(directory)
     sys.dont_write_bytecode = True
     logging.disable()  # a handler may open a file, or report an error of the site
