@@ -146,10 +146,10 @@ def _entry_commands(volume_path: str) -> list[str]:
 
 
 def _voter_command(alias: str, ttl: int) -> str:
-    """A container must start while a shared `default` is down.
+    """Return the shell command with which a voter's container migrates the databases, if that is necessary.
 
-    Both databases record every migration, and `migrate` begins with `default`. The replicated one therefore tells
-    whether another container has migrated both.
+    A container must start while a shared `default` is down. Both databases record every migration, and `migrate` begins
+    with `default`. The replicated one therefore tells whether another container has migrated both.
     """
     if _shares_default(alias):
         return f"{_migrate('--check', f'--database={alias}')} || {_migrate_under_lock(ttl)}"
@@ -165,7 +165,10 @@ def _migrate_if_needed(ttl: int, *options: str) -> str:
 
 
 def _migrate_under_lock(ttl: int, *options: str) -> str:
-    """The lock needs a long `ttl`, because a migration blocks its renewal. It is therefore taken only for real work."""
+    """Return the shell command that runs `migrate` under the cluster-wide lock `deploy`.
+
+    The lock needs a long `ttl`, because a migration blocks its renewal. It is therefore taken only for real work.
+    """
     lock = f"{shlex.join(manage_command())} raft lock deploy --ttl {ttl}"
     return f"{lock} -- {_migrate('--noinput', *options)}"
 
@@ -175,7 +178,10 @@ def _migrate(*options: str) -> str:
 
 
 def _learner_commands(alias: str, ttl: int) -> list[str]:
-    """A temporary learner does not run a release before the voters have migrated the replicated database for it."""
+    """Return the shell commands that check or run the migrations in a temporary learner's container.
+
+    A temporary learner does not run a release before the voters have migrated the replicated database for it.
+    """
     refusal = "{ echo 'Roll this release out to the voters first.' >&2; exit 1; }"
     if alias == DEFAULT_DB_ALIAS:
         return [f"{_migrate('--check')} || {refusal}"]
@@ -232,7 +238,10 @@ def _refuse_moving_tag(image: str) -> None:
 
 
 def _environment_file(environment: Mapping[str, str]) -> str:
-    """kubectl and Compose's raw format take the rest of each line as it is, so nothing can be quoted."""
+    """Return the text of the containers' environment file. Raises ImproperlyConfigured for a value with a line break.
+
+    kubectl and Compose's raw format take the rest of each line as it is, so nothing can be quoted.
+    """
     lines = [f"# {WRITTEN_BY}\n"]
     for name, value in sorted(environment.items()):
         if re.search(r"[\r\n]", value):

@@ -262,7 +262,10 @@ def _default_user() -> str:
 
 
 def _write(path: Path, text: str) -> None:
-    """The environment file can hold secrets, so it is private from its creation."""
+    """Replace the file with a new one that has this text.
+
+    The environment file can hold secrets, so it is private from its creation.
+    """
     path.unlink(missing_ok=True)
     descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600 if path.suffix == ".env" else 0o644)
     with open(descriptor, "w", encoding="utf-8") as file:
@@ -271,7 +274,10 @@ def _write(path: Path, text: str) -> None:
 
 
 def _postgresql_steps(settings: Settings, members: Mapping[str, str], choices: Choices) -> dict[str, list[str]]:
-    """Assume PostgreSQL's default configuration, because the server may not be running yet."""
+    """Return the lines that PostgreSQL's configuration needs, by the place where they go.
+
+    The default configuration is assumed, because the server may not be running yet.
+    """
     if not survey.is_needed(settings, {**members, settings.node_id: settings.address}):
         return {}
     published = conninfo_to_dict(published_address(settings.database))
@@ -395,7 +401,10 @@ def _answers_pings() -> bool:
 
 
 def _is_directory(alias: str) -> bool:
-    """Only the class is examined, because creating a storage can fail while its server is down."""
+    """Return whether STORAGES[alias] is a FileSystemStorage.
+
+    Only the class is examined, because creating a storage can fail while its server is down.
+    """
     try:
         return issubclass(import_string(django_settings.STORAGES[alias]["BACKEND"]), FileSystemStorage)
     except KeyError, ImportError, TypeError:  # `raft check-host` reports a wrong definition
