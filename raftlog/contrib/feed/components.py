@@ -16,7 +16,10 @@ def components(context: NodeContext) -> Iterator[Component]:
 
 
 class SignalSender(Component):
-    """The thread of follow_changes() sends the signals. This component's own thread only retries starting that one."""
+    """Starts follow_changes() in the node's process.
+
+    The thread of follow_changes() sends the signals. This component's own thread only retries starting that one.
+    """
 
     def __init__(self, node_id: str, on_death: OnDeath) -> None:
         super().__init__(node_id, on_death)

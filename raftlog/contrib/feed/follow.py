@@ -62,7 +62,7 @@ def follow_changes(since: int | None = None) -> None:
 
 
 def stop_following() -> None:
-    """For tests: end the thread of follow_changes(), if there is one."""
+    """End the thread of follow_changes(), if there is one. This is for tests."""
     with _lock:
         if (thread := _thread) is None:
             return
@@ -81,7 +81,7 @@ def _follow(feed: ChangeFeed) -> None:
 
 
 def _pause(feed: ChangeFeed, seconds: float) -> bool:
-    """Wait before a retry. Returns False if the feed is stopped."""
+    """Wait before a retry. Return False if the feed is stopped."""
     deadline = clock.monotonic() + seconds
     while not feed.is_stopped and clock.monotonic() < deadline:
         clock.sleep(RETRY)

@@ -33,7 +33,7 @@ class Message:
         self._texts: dict[tuple[type[Model] | None, ...], str] = {}
 
     def concerns(self, models: Mapping[str, type[Model]]) -> bool:
-        """`models` has the models that a browser follows, by table name."""
+        """Return whether to send this message to a browser that follows `models`, which are keyed by table name."""
         return not isinstance(self.value, Change) or not models.keys().isdisjoint(self.tables)
 
     def text_for(self, models: Mapping[str, type[Model]]) -> str:

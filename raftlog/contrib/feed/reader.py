@@ -362,7 +362,10 @@ def changes(
 
 
 def _tell_node() -> None:
-    """A node collects entries into batches unless it knows that a process waits for them. This does not block."""
+    """Tell the node, without blocking, that this process is reading the feed.
+
+    A node collects entries into batches unless it knows that a process waits for them.
+    """
     with suppress(NodeUnavailable):
         current_session()  # the reporter learns from the session's proposer how to reach the node
     reporter.note_feed_read()
