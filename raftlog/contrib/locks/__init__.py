@@ -1,4 +1,18 @@
-"""Cluster-wide locks and semaphores with fencing tokens, stored in the replicated log."""
+"""Cluster-wide locks and semaphores with fencing tokens, stored in the replicated log.
+
+A lock is a queue of rows, the *claims*, which only commands change (commands.py). The leader runs those one at a time,
+so all hosts agree on the holder. A claim expires unless it is renewed, so a holder that dies frees the lock.
+
+Suppose that a process on host A holds a lock, and A is cut off. The claim expires, and a process on B gets the lock. A
+must have stopped by then, although nobody can tell it to. The holder therefore counts on its own clock, from before it
+sent its last successful renewal, and treats the lock as lost well before the claim can expire (lease.py). Claims expire
+by a clock that does not count the time between two leaders' terms, so a new leader whose wall clock is ahead cannot
+expire them early (models.py).
+
+The process on A can still be paused just after it has checked its lease, and write when B already holds the lock. No
+lock can prevent that. Each holder therefore gets a *fencing token*, a number that is higher than those of all earlier
+holders, and `guard()` refuses a write whose token is older than one that the resource has seen.
+"""
 
 from collections.abc import Callable
 from datetime import timedelta
@@ -58,7 +72,11 @@ def semaphore(
     on_lost: Callable[[Lease], object] | None = None,
     label: str = "",
 ) -> LockContextManager:
-    """Like `lock()`, but admit up to `limit` holders (1 to 10,000) at once. All callers must pass the same limit."""
+    """Hold one of a cluster-wide semaphore's `limit` places for the duration of a block.
+
+    This works like `lock()`, but admits up to `limit` holders (1 to 10,000) at once. All callers must pass the same
+    limit.
+    """
     require_app()
     # These modules import models, which cannot be loaded while Django is importing this app.
     from raftlog.contrib.locks.acquire import Wanted

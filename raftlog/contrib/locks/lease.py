@@ -110,7 +110,10 @@ class Lease:
             on_lost(self)
 
     def _remaining(self) -> float:
-        """Called with _guard held. A lost lock stays lost: a late renewal changes nothing."""
+        """Return the seconds for which the lock is certain to be held, and mark it as lost if none are left.
+
+        A lost lock stays lost: a late renewal changes nothing. The caller must hold `_guard`.
+        """
         left = self._sure_until - clock.monotonic()
         if not self._lost and left <= 0:
             self._lost = "it was not renewed in time"

@@ -34,7 +34,7 @@ def report_long_wait(name: str, say: Callable[[str], None]) -> Iterator[None]:
 
 
 def _describe_holder(name: str) -> str:
-    """Return "" if this host knows of no holder."""
+    """Return a message that names the lock's holder and says what to do, or "" if this host knows of no holder."""
     holder = None
     with suppress(DatabaseError, RaftlogError):
         holder = next((claim for claim in claims_of(name, 1) if claim.token), None)

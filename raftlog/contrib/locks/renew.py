@@ -24,7 +24,10 @@ ANSWER_GRACE: Final = 1.0  # seconds that a proposal may take beyond its timeout
 
 
 class Renewer:
-    """The locks of this process. Thread-safe. The thread starts with the first lock."""
+    """Renews the locks of this process, and releases abandoned claims, in a thread that starts with the first lock.
+
+    Thread-safe.
+    """
 
     def __init__(self) -> None:
         self._start_over()
@@ -66,7 +69,7 @@ class Renewer:
             self._wake()
 
     def queue_releases(self) -> None:
-        """Before this process exits, propose a release of the abandoned claims that can wait longer than flush() does.
+        """Propose a release of the abandoned claims before this process exits, with a longer timeout than flush() has.
 
         During a migration, a request for a lock waits on the leader, and still runs after its sender has exited. Unless
         a release waits behind that request, the lock goes to the dead process for its whole ttl.
@@ -83,7 +86,7 @@ class Renewer:
             self._changed.wait_for(lambda: not self._given_up, timeout)
 
     def stop(self) -> None:
-        """For tests: forget all claims without releasing them, and wait for the thread to end."""
+        """Forget all claims without releasing them, and wait for the thread to end. This is for tests."""
         with self._condition():
             thread, self._kept, self._given_up = self._thread, {}, {}
             self._is_stopping = True
@@ -94,14 +97,14 @@ class Renewer:
             self._is_stopping, self._retry_at = False, 0.0
 
     def _wake(self) -> None:
-        """Called with _changed held."""
+        """Wake the thread, starting it if necessary. The caller must hold `_changed`."""
         if self._thread is None:
             self._thread = threading.Thread(target=self._main, name="raftlog-locks", daemon=True)
             self._thread.start()
         self._changed.notify_all()
 
     def _main(self) -> None:
-        """Body of the thread that renews and releases. If the thread dies, all locks count as lost."""
+        """Renew and release locks until the renewer is stopped. If this thread dies, all locks count as lost."""
         try:
             while not self._is_stopping:
                 self._notice_losses()

@@ -35,7 +35,10 @@ def require_tables(label: str) -> None:
 
 @functools.lru_cache(maxsize=32)
 def _find_tables(label: str, alias: str, database: str) -> None:
-    """Raises NotMigrated. Only successful calls are cached, so a failed check is repeated next time."""
+    """Raise NotMigrated if a table of the app is missing.
+
+    Only successful calls are cached, so a failed check is repeated next time.
+    """
     wanted = {model._meta.db_table for model in apps.get_app_config(label).get_models()}
     with raftlog.max_staleness(math.inf):  # tables that exist need no leader
         if not _missing(alias, wanted):
@@ -46,7 +49,11 @@ def _find_tables(label: str, alias: str, database: str) -> None:
 
 
 def _missing(alias: str, tables: set[str]) -> list[str]:
-    """django-tenants lists only the tables of the current tenant, although queries also find the shared ones."""
+    """Return those of `tables` that the database lacks.
+
+    On PostgreSQL, unlisted tables are looked up again by name, because django-tenants lists only the tables of the
+    current tenant, although queries also find the shared ones.
+    """
     connection = connections[alias]
     unlisted = sorted(tables - set(connection.introspection.table_names()))
     if not unlisted or connection.vendor != "postgresql":

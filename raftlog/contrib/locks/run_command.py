@@ -49,7 +49,7 @@ class Signals:
 
     @contextmanager
     def end_waiting(self) -> Iterator[None]:
-        """Inside this block, a request to stop raises Stopped."""
+        """Make a request to stop raise Stopped, for the duration of the block."""
         self._is_waiting = True
         try:
             if self.received:

@@ -23,7 +23,7 @@ JOINING: Final = 32
 
 
 class LocalWaiters:
-    """Thread-safe."""
+    """The waiters of this process for one lock. Thread-safe."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()  # protects all fields
@@ -43,7 +43,7 @@ class LocalWaiters:
             self._poller = self._poller or attempt
 
     def remove(self, attempt: Attempt) -> bool:
-        """Return whether any waiter is left."""
+        """Remove a waiter, choose a new poller if it was the poller, and return whether any waiter is left."""
         with self._lock:
             del self._attempts[attempt.owner]
             self._wake_ups.pop(attempt.owner, None)
@@ -55,7 +55,10 @@ class LocalWaiters:
 
     @contextmanager
     def joining(self) -> Iterator[PendingAnswer[bool] | None]:
-        """Surround a waiter's first request. Yields the end of an earlier one to wait for, if there is any."""
+        """Surround a waiter's first request, so that at most JOINING of those are sent at once.
+
+        Yields the end of an earlier request to wait for, or None.
+        """
         joined = PendingAnswer[bool]()
         with self._lock:
             earlier = self._joined[0] if len(self._joined) == JOINING else None
@@ -66,11 +69,17 @@ class LocalWaiters:
             joined.set(True)
 
     def longest_joining(self) -> float:
-        """Return the seconds after which an earlier waiter that has not joined must be held up."""
+        """Return the longest time, in seconds, to wait for an earlier waiter's first request.
+
+        A request that takes longer must be held up.
+        """
         return QUEUE_TTL * len(self._attempts) / JOINING
 
     def take_over(self, attempt: Attempt) -> None:
-        """Whatever holds up the poller may hold up others too, so each must then show that it still runs."""
+        """Make this attempt the poller, and wake all waiters if the renewal of their places is overdue.
+
+        Whatever holds up the poller may hold up others too, so each must then show that it still runs.
+        """
         with self._lock:
             self._poller = attempt
             if clock.monotonic() > self._renew_at + RENEWAL_INTERVAL / 2:
@@ -78,7 +87,10 @@ class LocalWaiters:
                     self._wake(owner)
 
     def next_wake_up(self, attempt: Attempt) -> PendingAnswer[bool]:
-        """Call this before is_poller(), so that becoming the poller in between is not missed."""
+        """Return a new answer that is set when this waiter is woken.
+
+        Call this before is_poller(), so that becoming the poller in between is not missed.
+        """
         with self._lock:
             self._wake_ups[attempt.owner] = PendingAnswer()
             return self._wake_ups[attempt.owner]
@@ -119,7 +131,7 @@ _lock = threading.Lock()  # protects `_by_lock`
 
 
 def forget_all() -> None:
-    """For a forked child, and for the end of a test."""
+    """Forget all waiters of this process, in a forked child or at the end of a test."""
     global _by_lock, _lock
     _by_lock, _lock = {}, threading.Lock()
 
