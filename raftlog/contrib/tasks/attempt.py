@@ -14,7 +14,9 @@ GRACE: Final = 5.0  # seconds that an attempt has to end after its time limit
 
 
 class Attempt(InterruptibleWork):
-    """Its threads are those that were started since it began, and those of any pool while they have a job.
+    """One run of a task, with the threads, programs and locks that belong to it.
+
+    Its threads are those that were started since it began, and those of any pool while they have a job.
 
     Args:
         is_alone: Whether the process does nothing else, so that all of these are certainly the attempt's.
@@ -52,9 +54,10 @@ class Attempt(InterruptibleWork):
         return has_other_threads or bool(self.programs.running())
 
     def end(self) -> None:
-        """If the attempt has expired, kill its programs, and release its locks once those and its threads have ended.
+        """End the attempt and, if it has expired, kill its programs and release its locks.
 
-        This does not wait for the threads.
+        The locks are released once the attempt's programs and threads have ended. This method does not wait for the
+        threads.
         """
         if not self.has_expired():
             self._has_ended = True

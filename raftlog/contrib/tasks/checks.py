@@ -35,7 +35,7 @@ def find_problems(settings: Settings) -> Iterator[CheckMessage]:
 
 
 def _check_queue(settings: Settings) -> Iterator[CheckMessage]:
-    """E037: the periodic command cannot reach the tasks."""
+    """Yield E037 if the periodic command cannot reach the table of tasks."""
     try:
         model = task_model()
     except ImproperlyConfigured as reason:
@@ -48,7 +48,7 @@ def _check_queue(settings: Settings) -> Iterator[CheckMessage]:
 
 
 def _check_on_exhausted(path: str) -> Iterator[CheckMessage]:
-    """E038: the command does not exist, or cannot take the task's arguments."""
+    """Yield E038 if the task's `on_exhausted` command does not exist, or cannot take the task's arguments."""
     try:
         policy = policy_of(path)
     except LookupError:  # not a task, so no worker runs it
@@ -79,7 +79,11 @@ def _mismatches(parameters: list[Parameter], command: CommandFunction) -> Iterat
 
 
 def _refused_type(command: CommandFunction, parameter: Parameter) -> str | None:
-    """A sample of a text proves nothing about an enum or a Literal, but it does about a UUID or a date."""
+    """Return the name of the task parameter's type if the command would refuse its values, or else None.
+
+    The check passes sample values. A refused sample string proves nothing if the command expects an enum or a Literal,
+    but it does if the command expects a UUID or a date.
+    """
     name = parameter.name
     is_scalar = any(_accepts(command, name, value) for value in _NOT_JSON)
     for kind, value in (_JSON if is_scalar else _SAMPLES).items():
@@ -95,7 +99,7 @@ def _accepts_default(command: CommandFunction, parameter: Parameter) -> bool:
 
 
 def _accepts(command: CommandFunction, name: str, value: object) -> bool:
-    """Return whether the value would arrive, by the way that a settlement sends it."""
+    """Return whether the command would accept this argument, once it is encoded as for an `on_exhausted` call."""
     try:
         stored = codec.decode_command(codec.encode_command(command.name, {name: value})).arguments[name]
         command.arguments.types[name].receive(stored)

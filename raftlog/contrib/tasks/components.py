@@ -72,7 +72,11 @@ def count_tasks() -> TaskCounts:
 
 
 def _by_path(tasks: QuerySet[Any]) -> _Counted:
-    """A dead worker's task has only the time of its start, which is not comparable with those of failed tasks."""
+    """Count the tasks by their dotted path, and return the counts with a group of failures for each path and status.
+
+    The statuses are kept apart because a dead worker's task has only the time of its start, which is not comparable
+    with the times of failed tasks.
+    """
     counts, failures = Counter[str](), {}
     ended_at = Coalesce("finished_at", "started_at", "enqueued_at")
     for path, status, count, latest in tasks.values_list("task_path", "status").annotate(Count("pk"), at=Max(ended_at)):
@@ -82,7 +86,10 @@ def _by_path(tasks: QuerySet[Any]) -> _Counted:
 
 
 def _by_queue(tasks: QuerySet[Any]) -> _Counted:
-    """A queue without a worker is one failure, however much it grows."""
+    """Count the tasks by their queue, and return the counts with one failure for each queue.
+
+    A queue without a worker is one failure, however much it grows.
+    """
     counts, failures = {}, {}
     for backend, queue, count, oldest in tasks.values_list(*QUEUE_FIELDS).annotate(Count("pk"), Min("enqueued_at")):
         label = queue_label(backend, queue)

@@ -26,7 +26,10 @@ class RetryPolicy(NamedTuple):
     give_up_on: tuple[type[Exception], ...]
 
     def command_name(self) -> str:
-        """A command's own name is known only once the apps are loaded."""
+        """Return the name of the `on_exhausted` command, or "".
+
+        A command's own name is known only once the apps are loaded.
+        """
         return self.on_exhausted.name if isinstance(self.on_exhausted, Command) else self.on_exhausted or ""
 
     def gives_up_on(self, error: BaseException | None) -> bool:
@@ -114,7 +117,10 @@ def _is_exception(value: object) -> bool:
 
 
 def policy_of(task_path: str) -> RetryPolicy | None:
-    """Return None if the task is not marked. Raises LookupError if this release lacks the task or cannot import it."""
+    """Return the task's retry policy, or None if it is not `@repeatable`.
+
+    Raises LookupError if this release lacks the task or cannot import it.
+    """
     try:
         function = import_string(task_path).func
     except Exception as error:  # one broken module must not keep the other tasks from being retried

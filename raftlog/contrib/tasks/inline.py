@@ -42,7 +42,10 @@ def run_due_work() -> None:
 
 
 def _run(tasks: QuerySet[Any]) -> list[Any]:
-    """The worker's own loop would close the test's connection."""
+    """Run the tasks one by one in this thread, and return their results.
+
+    The worker's own loop would close the test's connection.
+    """
     from django_tasks_db.management.commands.db_worker import Worker  # noqa: PLC0415
 
     worker = Worker(

@@ -29,7 +29,10 @@ _LIMIT_EXCEEDED: Final = "54"  # the class of SQLSTATE for a value that is too l
 
 
 def on_task_started(task_result: Any, **kwargs: Any) -> None:
-    """Receiver of task_started. Only `db_worker` sends it for a task that has a row."""
+    """Attach a Recorder to the row of a `@repeatable` task that is starting.
+
+    This receives task_started, which only `db_worker` sends for a task that has a row.
+    """
     row, policy = getattr(task_result, "db_result", None), policy_of_function(task_result.task.func)
     if row is not None and policy is not None:
         Recorder(row, policy).attach(row)

@@ -38,7 +38,10 @@ CONDITIONS: Final = {
 
 
 def conditions(report: ClusterReport, settings: Settings) -> Iterator[Found]:
-    """Prefer the leader's view, because its release decides what is retried."""
+    """Yield the conditions for exhausted, unknown and waiting tasks.
+
+    The leader's view is preferred, because its release decides what is retried.
+    """
     rows = [row for row in report.members if PART in row.parts and row.cluster_id == report.cluster_id]
     if not rows:
         return

@@ -25,11 +25,14 @@ worker_programs: Final[ContextVar[Programs | None]] = ContextVar("raftlog_task_p
 
 
 class TaskTimedOut(BaseException):
-    """Not an Exception, which the task's own retry loop might catch. `db_worker` records it as a failure."""
+    """Raised when a task exceeds its time limit.
+
+    It is not an Exception, which the task's own retry loop might catch. `db_worker` records it as a failure.
+    """
 
 
 class _Interruption(KeyboardInterrupt):
-    """It must not reach the task's caller.
+    """Interrupts a task at its time limit, and must not reach the task's caller.
 
     psycopg cancels its query only for this class or a SystemExit, which ends the process if C code prints it.
     """
@@ -71,14 +74,21 @@ def with_time_limit(function: Callable[..., Any], seconds: float) -> Callable[..
 
 
 def _is_alarm_available() -> bool:
-    """It is in `db_worker`, unless that reloads code. A test runner or a calling task may be using the alarm."""
+    """Return whether this thread can use SIGALRM.
+
+    Only the main thread can, and `db_worker --reload` runs tasks in another. A test runner or a calling task may also
+    be using the alarm already.
+    """
     is_main_thread = threading.current_thread() is threading.main_thread()
     return is_main_thread and hasattr(signal, "SIGALRM") and signal.getsignal(signal.SIGALRM) == signal.SIG_DFL
 
 
 @contextmanager
 def _attempt(seconds: float, programs_class: type[Programs]) -> Iterator[Attempt]:
-    """Make the block an attempt. `programs_class` finds its programs unless `db_worker` does."""
+    """Run the block as an attempt with a time limit of `seconds`.
+
+    `programs_class` finds the programs that the attempt starts, unless `db_worker` already does.
+    """
     supervised = worker_programs.get()
     with closing(programs_class()) if supervised is None else nullcontext(supervised) as programs:
         attempt = Attempt(seconds, programs, is_alone=is_supervised.get())

@@ -31,7 +31,10 @@ class UnfinishedTasks(NamedTuple):
 
 
 def find_unfinished() -> UnfinishedTasks:
-    """Tasks without `@repeatable` are left out, and so are settled ones."""
+    """Return the tasks whose last attempt has failed or whose worker is presumed dead, grouped by what they need.
+
+    Tasks without `@repeatable` are left out, and so are settled ones.
+    """
     tasks = task_model().objects.order_by().exclude(args_kwargs__has_key=SETTLED)
     paths = tasks.filter(status__in=("RUNNING", "FAILED")).values_list("task_path", flat=True).distinct()
     retryable = to_settle = exhausted = unknown = Q(pk__in=[])
@@ -75,7 +78,10 @@ def retry_with_backoff(tasks: QuerySet[Any]) -> int:
 
 
 def _delay_after(attempts: int) -> timedelta:
-    """The first retry has no delay, because a failover is soon over. Later ones must outlast a mail server's outage."""
+    """Return the delay before the next retry of a task that has had this many attempts.
+
+    The first retry has no delay, because a failover is soon over. Later ones must outlast a mail server's outage.
+    """
     return timedelta(minutes=0 if attempts < 2 else min(2 ** (attempts - 2), MAX_DELAY))
 
 

@@ -50,7 +50,10 @@ def _shows_activity(tasks: QuerySet[Any], since: datetime) -> Q:
 
 
 def _time_limit(path: str) -> float:
-    """A task without a limit gets the default, because the row of a dead worker would otherwise count forever."""
+    """Return the time limit of the task with this dotted path, in seconds.
+
+    A task without a limit gets the default, because the row of a dead worker would otherwise count forever.
+    """
     try:
         policy = policy_of(path)
     except LookupError:

@@ -19,7 +19,10 @@ _threads: Final[WeakKeyDictionary[Any, threading.Thread]] = WeakKeyDictionary() 
 
 
 def note_connection(connection: Any, **kwargs: Any) -> None:
-    """Receiver of connection_created. Django shows a thread only its own connections."""
+    """Record which thread a new connection belongs to, because Django shows a thread only its own connections.
+
+    This receives connection_created.
+    """
     _threads[connection] = threading.current_thread()
 
 
@@ -40,7 +43,7 @@ class Watchdog:
         self.thread.start()
 
     def stop(self) -> None:
-        """Afterwards, no program is killed and no query is cancelled."""
+        """Stop the thread and wait for it, so that no program is killed and no query is cancelled afterwards."""
         self._is_stopped.set()
         self.thread.join()
 
@@ -58,7 +61,10 @@ class Watchdog:
 
 
 def _cancel_query(driver: Any) -> None:
-    """Django has no method for this. Each of these may be called from any thread, and ignores an idle connection."""
+    """Cancel the query that is running on a driver's connection, if any.
+
+    Django has no method for this. Each driver's method may be called from any thread, and ignores an idle connection.
+    """
     with suppress(Exception):  # its thread may have closed it, or the server may be down
         if hasattr(driver, "cancel_safe"):
             driver.cancel_safe(timeout=CANCEL_TIMEOUT)

@@ -30,7 +30,7 @@ _STDERR: Final = 2
 
 
 class Supervisor:
-    """Sees to it that the worker is as good as new after an attempt that has expired, or else ends."""
+    """Cleans up the worker after an attempt has exceeded its time limit, or ends the worker if that is impossible."""
 
     def __init__(self, name: str, time_limit: float, record_failure: Callable[[BaseException], None]) -> None:
         self.programs = WorkerPrograms()
@@ -79,7 +79,10 @@ class Supervisor:
 
 
 def _replace_connections() -> None:
-    """The interruption may have struck inside atomic() itself, whose state close() would not reset."""
+    """Close and discard this thread's database connections, so that Django creates new ones.
+
+    The interruption may have struck inside atomic() itself, whose state close() would not reset.
+    """
     for connection in connections.all(initialized_only=True):
         with suppress(Exception):
             connection.close()
