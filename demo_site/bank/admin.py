@@ -45,7 +45,10 @@ class KeyedActionForm(ActionForm):
 
 @admin.action(description="Pay a bonus of one euro into the selected accounts")
 def pay_bonus(modeladmin: admin.ModelAdmin, request: HttpRequest, queryset: QuerySet[Account]) -> None:
-    """Plain ORM code, which the key of the action form makes safe to repeat."""
+    """Pay a bonus into the selected accounts.
+
+    This is plain ORM code, which the key in the action form makes safe to repeat.
+    """
     selected = sorted(queryset.values_list("pk", flat=True))
     try:
         with idempotent(request.POST["key"], scope=f"user {request.user.pk}", request_fingerprint=selected) as once:
@@ -76,7 +79,10 @@ def with_cents(shown, stored):
 
 @admin.register(Account)
 class AccountAdmin(LogLinkMixin, admin.ModelAdmin):
-    """Editing a balance or deleting an account would create or lose money, which the demo reports as a failure."""
+    """The admin of accounts, which can neither edit a balance nor delete an account.
+
+    Either would create or lose money, which the demo reports as a failure.
+    """
 
     form = AccountForm
     list_display = ["name", "balance_in_euros", "deposits_in_euros"]
@@ -110,7 +116,7 @@ class AccountAdmin(LogLinkMixin, admin.ModelAdmin):
 
 @admin.register(Transfer)
 class TransferAdmin(LogLinkMixin, admin.ModelAdmin):
-    """Read-only, because adding or editing a row would not move any money."""
+    """The admin of transfers, which is read-only because adding or editing a row would not move any money."""
 
     list_display = ["number", "reference", "source", "target", "amount_in_euros", "made_at"]
     fieldsets = with_cents(list_display, ["amount"])

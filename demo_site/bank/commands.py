@@ -33,7 +33,7 @@ def pay_in(*, name: str, amount: int) -> None:
 
 @command(raises=[NotEnoughMoney])
 def transfer(*, source: str, target: str, amount: int, reference: str = "") -> int:
-    """Move `amount` cents; returns the transfer's number."""
+    """Move `amount` cents, and return the transfer's number."""
     if amount < 1:
         raise ValueError(f"amount is {amount}; it must be at least 1")
     if source == target:

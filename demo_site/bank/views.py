@@ -28,7 +28,7 @@ UNCONFIRMED = "Your change is not confirmed, because {}. Send the same form agai
 
 @max_staleness(math.inf)  # the page shows this node's own copy, even while it is cut off
 def front(request: HttpRequest) -> HttpResponse:
-    """GET shows the bank as this node sees it. POST proposes a command, and shows the form again unless it succeeds."""
+    """Show the bank as this node sees it. A POST proposes a command, and shows the form again unless that succeeds."""
     submitted = {}
     if (action := request.POST.get("action", "")) in FORMS:
         form = FORMS[action](request.POST)
@@ -60,7 +60,7 @@ def _catch_up() -> bool:
 
 
 def _submit(request: HttpRequest, form: CommandForm) -> bool:
-    """Propose the form's command, and tell the visitor the outcome. Returns whether it has taken effect."""
+    """Propose the form's command, and tell the visitor the outcome. Return whether it has taken effect."""
     try:
         if form.is_valid():
             messages.success(request, form.propose())

@@ -30,11 +30,11 @@ class Ledger:
         self._errors: deque[str] = deque(maxlen=5)
 
     def set_accounts(self, accounts: dict[str, int]) -> None:
-        """The accounts (name -> id) that the writes move money between."""
+        """Set the accounts (name -> id) that the writes move money between."""
         self._accounts = list(accounts.items())
 
     def next_write(self) -> dict[str, Any] | None:
-        """The next write for `manage.py teller`. None after the last one."""
+        """Return the next write for `manage.py teller`, or None after the last one."""
         with self._lock:
             number = self._taken
             if number >= self.total:
@@ -111,7 +111,7 @@ class Ledger:
         return len(self._acknowledged) + len(self._refused) + len(self._unknown)
 
     def longest_gap(self, since: float, until: float) -> float:
-        """Seconds of the longest time without an acknowledgement that overlaps `since`..`until`."""
+        """Return the length, in seconds, of the longest gap between acknowledgements that overlaps `since`..`until`."""
         with self._lock:
             times = list(self._times)
         pairs = pairwise(times)

@@ -81,7 +81,7 @@ class Scenario:
     # The steps
 
     def _kill(self) -> float:
-        """Kill the leader and any extra followers, and wait for a new leader. Returns the time of the kill."""
+        """Kill the leader and any extra followers, and wait for a new leader. Return the time of the kill."""
         leader = self.cluster.wait_for_leader(START_TIMEOUT)
         term = self._term(leader)
         followers = [node.node_id for node in self.cluster if node.node_id != leader]

@@ -19,7 +19,10 @@ COLORS = {"leader": "bold green", "follower": "cyan", "candidate": "yellow", "pr
 
 
 class Story:
-    """say() adds a line; show() refreshes the picture of the cluster. Use as a context manager, from one thread."""
+    """Prints the demo's progress. say() adds a line, and show() refreshes the picture of the cluster.
+
+    Use it as a context manager, from one thread.
+    """
 
     def __init__(self, stream: TextIO, nodes: list[str], total: int = 0) -> None:
         self.console = Console(file=stream, highlight=False)

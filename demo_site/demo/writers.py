@@ -16,7 +16,7 @@ OPENING_BALANCE = 1_000_000  # cents
 
 
 def open_accounts(node: NodeProcess, count: int) -> dict[str, int]:
-    """Open accounts with money in them. Returns name -> id."""
+    """Open accounts with money in them, and return their IDs by name."""
     code = f"from demo_site.demo.writers import print_new_accounts; print_new_accounts({count})"
     accounts: dict[str, int] = json.loads(node.manage("shell", "-v", "0", "-c", code).splitlines()[-1])
     return accounts

@@ -12,5 +12,5 @@ USER = "demo"  # the admin's username and password
 
 
 def demo(request: HttpRequest) -> dict[str, Any]:
-    """A context processor."""
+    """Add the demo's user and the address of its page to the context of every template."""
     return {"demo": {"user": USER, "page": settings.DEMO_PAGE}}

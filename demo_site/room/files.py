@@ -35,7 +35,10 @@ def find(path: str, nonce: str) -> File | None:
 
 
 def _published() -> dict[str, Path]:
-    """A path is looked up here and never joined to a directory, so that no other file can be read."""
+    """Return the files and directories that may be served, by URL path.
+
+    A request's path is looked up here and never joined to a directory, so that no other file can be read.
+    """
     static = [*PAGE.glob("*.css"), *PAGE.glob("*.js"), ROOT / "demo_site/bank/static/bank/icon.svg"]
     documents = [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("docs/images/*")]
     documents += [ROOT / "LICENSE", ROOT / "tests/README.md", ROOT / "docs/grafana/raftlog.json"]

@@ -127,7 +127,7 @@ class Gate:
 
 
 def part(message: AppendEntries, first: int, last: int) -> AppendEntries:
-    """The same message with the entries `first` to `last` only."""
+    """Return a copy of the message that has only the entries from `first` to `last`."""
     entries: EntryBatch = message.entries
     before = message.prev_log_term if first == entries.first_index else entries.term_at(first - 1)
     return replace(message, prev_log_index=first - 1, prev_log_term=before, entries=entries.slice(first, last))

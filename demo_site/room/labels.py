@@ -19,7 +19,10 @@ class Label(NamedTuple):
 
 
 def label_of(items: list[dict[str, Any]], leader: str) -> Label:
-    """`items` is what describe() yields for one entry, which has an item for each call of a command."""
+    """Return the label of one log entry.
+
+    `items` is what describe() yields for the entry, with an item for each call of a command.
+    """
     if items[0]["kind"] == "no-op":
         return Label(NEW_LEADER, f"Node {leader} becomes the leader")
     labels = [_label_of_call(item) for item in items if item.get("command") in BANK_COMMANDS]

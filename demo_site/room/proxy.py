@@ -122,7 +122,7 @@ class ProxyNetwork:
 
 
 async def read_masked_frame(reader: asyncio.StreamReader) -> tuple[bytes, bytes]:
-    """The next WebSocket frame of a client: (as it came, its payload)."""
+    """Read a client's next WebSocket frame, and return its raw bytes and its unmasked payload."""
     head = await reader.readexactly(2)
     length = head[1] & 0x7F
     if length >= 126:

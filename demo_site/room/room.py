@@ -42,7 +42,10 @@ class Faults(NamedTuple):
 
 
 class Room:
-    """Created and started before the event loop runs, then healed and closed after it ends."""
+    """The demo's nodes and the network between them.
+
+    It is created and started before the event loop runs, and healed and closed after the loop ends.
+    """
 
     def __init__(
         self, count: int, directory: Path, command: tuple[str, ...], environment: dict[str, str], page_port: int
@@ -84,7 +87,7 @@ class Room:
         self._refresh_view()
 
     def heal(self) -> int:
-        """Restore all nodes and wait for the last payments. Returns the index that all have applied.
+        """Restore all nodes and wait for the last payments. Return the index that all have applied.
 
         Raises ProcessTimeout.
         """
@@ -139,17 +142,17 @@ class Room:
         return any(node_id in group for group in self._groups)
 
     def reach(self) -> dict[str, int]:
-        """How many nodes that are up each node can reach, itself included."""
+        """Return, for each node, how many running nodes it can reach, itself included."""
         up = self.up
         return {node_id: sum(self.can_reach(node_id, other) for other in up) for node_id in self.seen}
 
     def with_majority(self) -> list[str]:
-        """The nodes that are up and can reach a majority."""
+        """Return the nodes that are up and can reach a majority."""
         reach = self.reach()
         return [node_id for node_id in self.up if reach[node_id] >= self.majority]
 
     def with_waiting_request(self) -> list[str]:
-        """The nodes that can reach a majority, and whose site has a request that waits for messages."""
+        """Return the nodes that can reach a majority, and whose site has a request that waits for messages."""
         return [node_id for node_id in self.with_majority() if self.seen[node_id]["has_waiting_request"]]
 
     def set_pace(self, pace: str) -> None:
@@ -164,7 +167,10 @@ class Room:
         self._send_pace(self.seen)
 
     def _step_for_requests(self) -> None:
-        """A request to a site has the usual timeouts, so it would fail if it had to wait for the visitor's steps."""
+        """Advance the steps automatically while a request to a node's site is waiting for messages.
+
+        A request to a site has the usual timeouts, so it would fail if it had to wait for the visitor's steps.
+        """
         waiting = self.with_waiting_request() if self.pace == "steps" else []
         if bool(waiting) == self._steps_by_itself:
             return
@@ -225,7 +231,7 @@ class Room:
         self.story.replaced(node_id, seen, after)
 
     async def pay(self, node_id: str, command: str, payments: list[dict[str, Any]], timeout: float) -> list[str]:
-        """Have a node run this command of the bank, or "note", for each payment. Returns its answers: see Witness."""
+        """Have a node run this command of the bank, or "note", for each payment. Return its answers: see Witness."""
         loop = asyncio.get_running_loop()
         asked = {next(self._numbers): loop.create_future() for _ in payments}
         self._asked |= asked
@@ -289,7 +295,7 @@ class Room:
 
     @property
     def leader(self) -> str:
-        """The leader of the newest term among those that are up; "": none."""
+        """The leader of the newest term among the nodes that are up, or "" if there is none."""
         leaders = [(self.seen[each]["term"], each) for each in self.up if self.seen[each].get("role") == "leader"]
         return max(leaders)[1] if leaders else ""
 
@@ -301,7 +307,7 @@ class Room:
         return self.committed - int(self.seen[node_id].get("applied", 0))
 
     async def some_leader(self) -> str:
-        """The leader, once there is one."""
+        """Wait until there is a leader, and return its ID."""
         return str(await self.until(lambda: self.leader))
 
     async def until(self, reached: Callable[[], Any]) -> Any:

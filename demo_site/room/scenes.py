@@ -68,7 +68,7 @@ async def lonely(player: ScenePlayer) -> None:
 
 
 async def write_alone(player: ScenePlayer) -> str:
-    """Make a leader write entries that no other node receives. Returns that leader, which is cut off."""
+    """Make a leader write entries that no other node receives. Return that leader, which is cut off."""
     room = player.room
     for attempt in range(1, ATTEMPTS + 1):
         old = await player.idle_leader()

@@ -122,6 +122,6 @@ def step_down(node_id: str, reason: str) -> str:
 
 
 def terms(seen: dict[str, Any]) -> dict[int, int]:
-    """Index -> term of the newest entries of a node."""
+    """Return the terms of a node's newest entries, by index."""
     found = seen.get("terms") or []
     return {seen["last"] - len(found) + 1 + position: term for position, term in enumerate(found)}

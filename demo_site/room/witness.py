@@ -52,7 +52,7 @@ def open_socket(path: Path) -> socket.socket:
 
 
 class Witness(threading.Thread):
-    """One thread with an event loop of its own."""
+    """Reports a node's state to the room and executes the room's requests, in a thread with its own event loop."""
 
     def __init__(self, requests: OpenRequests) -> None:
         super().__init__(name="demo-witness", daemon=True)
@@ -151,7 +151,7 @@ class Witness(threading.Thread):
         self._described = max([self._described, *(entry[0] for entry in changed.get("entries", ()))])
 
     def _new_entries(self, node: Any) -> list[list[Any]]:
-        """[index, term, label] of each entry that this leader has added."""
+        """Return [index, term, label] for each entry that this leader has added."""
         state = node.service.state
         with state.monitor:
             batch = newest_entries(state.raft.log, self._described)
@@ -161,7 +161,10 @@ class Witness(threading.Thread):
 
 
 def add_note(text: str) -> None:
-    """A simple insert goes straight into a leader's log, whereas a command first waits for the write lock."""
+    """Add a note to the first account.
+
+    Such a simple insert goes straight into a leader's log, whereas a command first waits for the write lock.
+    """
     from demo_site.bank.models import Account, Note
 
     with max_staleness(math.inf):  # a leader that is cut off cannot confirm a read

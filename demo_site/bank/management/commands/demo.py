@@ -188,7 +188,7 @@ def in_ms(value: float | None) -> str | None:
 
 
 def serve(nodes: int, directory: Path, output: Output, progress: Output, port: int, *, browse: bool) -> int:
-    """Serve the page until Ctrl-C or SIGTERM, then restore all nodes and compare them. Returns the exit code."""
+    """Serve the page until Ctrl-C or SIGTERM, then restore all nodes and compare them. Return the exit code."""
     room = Room(nodes, directory, MANAGE, {"DJANGO_SUPERUSER_PASSWORD": USER}, port)
     try:
         with Story(progress.stream, list(room.cluster.nodes)) as story:
