@@ -51,14 +51,17 @@ class Prober(threading.Thread):
         return answers.get()[0].status == APPLIED
 
     def first_begun_after(self, moment: float) -> float:
-        """When the first write that was begun after `moment` was acknowledged. Raises queue.Empty after TIMEOUT."""
+        """Return the time at which the first write that began after `moment` was acknowledged.
+
+        Raises queue.Empty after TIMEOUT.
+        """
         while True:
             begun, ended = self._done.get(timeout=TIMEOUT)
             if begun >= moment:
                 return ended
 
     def latencies(self) -> list[float]:
-        """Seconds of the writes that nobody has looked at yet."""
+        """Remove the writes that have been recorded so far, and return the seconds that each took."""
         found = []
         while not self._done.empty():
             begun, ended = self._done.get()
@@ -71,7 +74,7 @@ class Prober(threading.Thread):
 
 
 def settle(cluster: ProcessCluster) -> str:
-    """All nodes run, follow one leader and have what it has; returns the leader."""
+    """Start any stopped nodes, wait until all follow one leader and have caught up, and return the leader's ID."""
     for node in cluster:
         if not node.is_running:
             node.start()
@@ -88,7 +91,10 @@ def settle(cluster: ProcessCluster) -> str:
 def outages(
     cluster: ProcessCluster, rounds: int, strike: Callable[[NodeProcess], None], heal: Callable[[NodeProcess], None]
 ) -> tuple[list[float], list[float]]:
-    """(seconds without writes of each round, seconds of each write while no failure)."""
+    """Make the leader fail once in each round, and measure the outages.
+
+    Return the seconds without writes in each round, and the seconds that each write took before the failures.
+    """
     found: list[float] = []
     healthy: list[float] = []
     for number in range(rounds):

@@ -55,7 +55,7 @@ Parts = dict[str, list[tuple[float, float]]]
 
 
 def measure(directory: Path) -> Parts:
-    """The parts of each ratio, of each try. Takes about 20 s on two cores at rest."""
+    """Return the numerator and the denominator of each ratio in each try. This takes about 20 s on two idle cores."""
     found: Parts = defaultdict(list)
     with started(directory / "nodes") as cluster:
         proposer = cluster[cluster.wait_for_leader(60)].client()
@@ -74,7 +74,10 @@ def measure(directory: Path) -> Parts:
 
 
 def one_try(proposer: Proposer, directory: Path, cpu: Callable[[], float]) -> Iterator[tuple[str, float, float]]:
-    """The work of threads of this process, beside the floor. `cpu` gives seconds that all processes have used."""
+    """Measure each ratio once, and yield its name, the machine's baseline time and raftlog's time.
+
+    The clients are threads of this process. `cpu` returns the CPU seconds that all processes have used.
+    """
     one = run_blocking([one_by_one(proposer, VALUE_BYTES)], SECONDS)
     yield "latency", floor_seconds(directory), sorted(one.latencies)[len(one.latencies) // 10]
     thousand_iterations = 1000 * iteration_seconds()
@@ -92,7 +95,7 @@ def floor_seconds(directory: Path) -> float:
 
 
 def iteration_seconds() -> float:
-    """CPU time of one iteration of a loop while a second core is busy, as it is during the measured load.
+    """Return the CPU time of one iteration of a loop while a second core is busy, as it is during the measured load.
 
     Two virtual cores may share a physical one. The loop alone would then sometimes run twice as fast as any load can.
     """
@@ -113,7 +116,7 @@ def iteration_seconds() -> float:
 
 
 def best(tries: Sequence[tuple[float, float]]) -> float:
-    """The least of what is above over the least of what is below, each of whichever try had it.
+    """Return the smallest numerator of any try, divided by the smallest denominator of any try.
 
     Other work only makes a measurement longer, so the shortest one is the most exact. The best ratio of one try would
     be wrong: it could come from a try whose floor was disturbed.
@@ -122,7 +125,10 @@ def best(tries: Sequence[tuple[float, float]]) -> float:
 
 
 def collapsed(found: Parts, recorded: Mapping[str, float]) -> list[str]:
-    """Which ratios are less than COLLAPSED of what is recorded. Raises KeyError where one was not measured."""
+    """Return the names of the ratios that have fallen below COLLAPSED times their recorded value.
+
+    Raises KeyError if one was not measured.
+    """
     return [name for name, before in recorded.items() if best(found[name]) < COLLAPSED * before]
 
 

@@ -44,7 +44,10 @@ Server(application, endpoints=[f"tcp:{sys.argv[1]}:interface=127.0.0.1"], signal
 
 
 class Measured(msgspec.Struct):
-    """`count` writes were acknowledged within `seconds`. `latencies` has the seconds of each, if they were timed."""
+    """The result of one load.
+
+    `count` writes were acknowledged within `seconds`. `latencies` has the seconds of each, if they were timed.
+    """
 
     count: int
     seconds: float
@@ -56,12 +59,12 @@ class Measured(msgspec.Struct):
         return self.count / self.seconds
 
     def ms(self, share: float) -> float | None:
-        """A quantile of the latencies in milliseconds. None without latencies."""
+        """Return a quantile of the latencies in milliseconds, or None if there are no latencies."""
         return round(1000 * quantile(self.latencies, share), 3) if self.latencies else None
 
 
 def quantile(values: list[float], share: float) -> float:
-    """The value that `share` (0 to 1) of all values do not exceed. Raises IndexError if there are no values."""
+    """Return the value that `share` (0 to 1) of all values do not exceed. Raises IndexError if there are no values."""
     return sorted(values)[min(len(values) - 1, int(share * len(values)))]
 
 
@@ -69,7 +72,10 @@ def quantile(values: list[float], share: float) -> float:
 
 
 def payload_maker(value_bytes: int) -> Callable[[], bytes]:
-    """A function that makes the next payload of a new session, for one thread. A node with a database refuses it."""
+    """Return a function that makes the next payload of a new session, for one thread.
+
+    A node with a database refuses these payloads.
+    """
     session, body = os.urandom(16), b"x" * value_bytes
     sequence = 0
 
@@ -90,7 +96,7 @@ def check_applied(outcomes: list[Outcome]) -> int:
 
 
 def one_by_one(proposer: Proposer, value_bytes: int) -> Callable[[], int]:
-    """A function that proposes one payload and waits until it is applied, for one thread."""
+    """Return a function that proposes one payload and waits until it is applied, for one thread."""
     make = payload_maker(value_bytes)
     answers: queue.SimpleQueue[list[Outcome]] = queue.SimpleQueue()
 
@@ -163,7 +169,7 @@ def run_pipelined(
 
 
 def consumer_round_trip(seconds: float) -> float:
-    """Median seconds for a message to a Daphne consumer in another process, and back."""
+    """Return the median seconds that a message takes to a Daphne consumer in another process, and back."""
     [port] = free_ports(1)
     server = subprocess.Popen([sys.executable, "-c", ECHO_SERVER, str(port)], stdout=subprocess.DEVNULL)
     try:
@@ -180,7 +186,7 @@ def consumer_round_trip(seconds: float) -> float:
 
 
 def connected(port: int, timeout: float = 15.0) -> ClientConnection:
-    """A WebSocket to a server that may still be starting. Raises OSError after `timeout` seconds."""
+    """Open a WebSocket to a server that may still be starting. Raises OSError after `timeout` seconds."""
     deadline = clock.monotonic() + timeout
     while True:
         try:
@@ -194,7 +200,10 @@ def connected(port: int, timeout: float = 15.0) -> ClientConnection:
 
 
 def sync_of_a_small_append(directory: Path, seconds: float) -> float:
-    """Median seconds to write 256 bytes and sync them. The file has its full size before, as a log segment has."""
+    """Return the median seconds that it takes to write 256 bytes and sync them.
+
+    The file has its full size beforehand, as a log segment has.
+    """
     files = RealFileSystem()
     path = str(directory / "floor")
     file = files.create(path, FILE_BYTES)

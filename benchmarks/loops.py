@@ -28,7 +28,9 @@ class LoadFailed(Exception):
 
 
 def closed_loop(target: Target, clients: int, seconds: float, on_ready: Callable[[], None] = lambda: None) -> Measured:
-    """Each client is a thread that waits for one put before it starts the next. Raises LoadFailed.
+    """Measure the target with client threads, each of which waits for one put before it starts the next.
+
+    Raises LoadFailed.
 
     `on_ready` is called once all clients are connected, before the first put that counts.
     """
@@ -39,7 +41,7 @@ def closed_loop(target: Target, clients: int, seconds: float, on_ready: Callable
 
 
 def pipelined(target: Target, seconds: float) -> Measured:
-    """One process keeps many puts outstanding. Raises LoadFailed."""
+    """Measure the target with one process that keeps many puts outstanding. Raises LoadFailed."""
     with _build_of(target):
         return _run([partial(_pipelined, target, seconds)], seconds, lambda: None)
 

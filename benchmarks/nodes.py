@@ -56,7 +56,7 @@ def node_cpu(cluster: ProcessCluster) -> dict[str, float]:
 
 
 def is_ready(node: NodeProcess) -> bool:
-    """Ask as a load balancer does."""
+    """Return whether the node passes its readiness probe, asking as a load balancer does."""
     try:
         with urlopen(node.http_address + READYZ, timeout=TIMEOUT):
             return True

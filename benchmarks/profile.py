@@ -56,7 +56,7 @@ def main() -> None:
 def measure(
     cluster: ProcessCluster, leader: NodeProcess, target: Target, clients: int, seconds: float
 ) -> Iterator[Shown]:
-    """The stages of a put, then the CPU time of each thread for one put."""
+    """Yield a table of the time of each stage of a put, and then one of each thread's CPU time for one put."""
     before: dict[str, Any] = {}
 
     def on_ready() -> None:
@@ -93,7 +93,7 @@ def measure(
 
 
 def stages(node: NodeProcess) -> dict[str, tuple[float, float]]:
-    """Stage -> how often the node has measured it so far, and the sum of its seconds."""
+    """Return, for each stage, how often the node has measured it so far and the sum of its seconds."""
     found: dict[str, dict[str, float]] = {}
     for family in text_string_to_metric_families(node.client().send(GetMetrics())):
         if family.name == "raftlog_stage_seconds":

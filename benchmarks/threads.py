@@ -9,8 +9,12 @@ from pathlib import Path
 
 @dataclasses.dataclass(frozen=True)
 class Used:
-    """`cpu`, and `waited` for a core while it could run: seconds. `slept`: switches because it had to wait for
-    something; `pushed`: because another was let run."""
+    """What a thread has used.
+
+    `cpu` is its CPU time, and `waited` the time for which it could run but had no core, both in seconds. `slept` counts
+    the context switches because it had to wait for something, and `pushed` those because another thread was given its
+    core.
+    """
 
     cpu: float = 0.0
     waited: float = 0.0
@@ -33,7 +37,10 @@ class Used:
 
 
 def parse(schedstat: str, status: str) -> Used:
-    """Of one thread's two files. Raises KeyError, ValueError: the files have another format."""
+    """Parse the `schedstat` and `status` files of one thread.
+
+    Raises KeyError or ValueError if they have another format.
+    """
     cpu, waited, _ = (int(field) for field in schedstat.split())
     fields = dict(line.split(":", 1) for line in status.splitlines() if ":" in line)
     return Used(
@@ -42,7 +49,10 @@ def parse(schedstat: str, status: str) -> Used:
 
 
 def of_process(pid: int) -> dict[int, Used]:
-    """Thread id -> what it has used since it began. Threads may come and go meanwhile. Raises OSError."""
+    """Return what each thread of a process has used since it began, by thread ID.
+
+    Threads may come and go meanwhile. Raises OSError.
+    """
     found = {}
     for name in os.listdir(f"/proc/{pid}/task"):
         directory = Path(f"/proc/{pid}/task/{name}")
@@ -54,12 +64,15 @@ def of_process(pid: int) -> dict[int, Used]:
 
 
 def since(before: Mapping[int, Used], after: Mapping[int, Used]) -> dict[int, Used]:
-    """The difference for each thread in `after`. A new thread counts from zero."""
+    """Return what each thread in `after` has used since `before`. A new thread counts from zero."""
     return {thread: used - before.get(thread, Used()) for thread, used in after.items()}
 
 
 def by_name(used: Mapping[int, Used], names: Mapping[int, str]) -> dict[str, Used]:
-    """Added up over the threads of one group of names; the busiest first. Those without a name are "other"."""
+    """Add up the usage of each group of threads, and return the busiest group first.
+
+    Threads without a name count as "other".
+    """
     found: dict[str, Used] = {}
     for thread, each in used.items():
         name = group(names.get(thread, "other"))
@@ -83,7 +96,10 @@ _GROUPS: tuple[tuple[str, Callable[[re.Match[str]], str]], ...] = (
 
 
 def group(name: str) -> str:
-    """A thread's name without its node and number: "raftlog-a-peer-b" is one of the "peer threads"."""
+    """Return the name of the group that a thread belongs to, whatever its node and number.
+
+    For example, "raftlog-a-peer-b" is one of the "peer threads".
+    """
     for pattern, word in _GROUPS:
         if match := re.fullmatch(pattern, name):
             return word(match)

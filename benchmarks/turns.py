@@ -24,7 +24,7 @@ class Ratio(NamedTuple):
 
 
 def ratio_of(values: Sequence[float], controls: Sequence[float]) -> Ratio:
-    """Both arguments have one figure for each round."""
+    """Return the median and the range of the ratios of `values` to `controls`, which have one figure for each round."""
     ratios = [value / control for value, control in zip(values, controls, strict=True)]
     return Ratio(median(ratios), min(ratios), max(ratios))
 

@@ -41,7 +41,10 @@ class Turn(NamedTuple):
 
 
 def measure(step: str, layout: str, apps: list[str], project: Path, checkout: Path | None) -> Turn:
-    """Without a `checkout`, the project uses the stock backend."""
+    """Run one step in a new process, and return its CPU time.
+
+    Without a `checkout`, the project uses the stock backend.
+    """
     with tempfile.TemporaryDirectory(dir=project) as data:
         environment = os.environ | {
             "DJANGO_SETTINGS_MODULE": "benchmarks.development.settings",

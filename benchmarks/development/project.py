@@ -27,7 +27,10 @@ if "raftlog" in settings.INSTALLED_APPS and __package__ in settings.REPLICATED_A
 
 
 def write_migrating_apps(project: Path, migrations: int) -> list[str]:
-    """Each migration follows its namesake in the previous app, so the databases have to wait for each other."""
+    """Write apps that have about this many migrations in total, and return their names.
+
+    Each migration follows its namesake in the previous app, so the databases have to wait for each other.
+    """
     for position, app in enumerate(MIGRATING_APPS):
         _write_app(project / app, models=1)
         package = project / app / "migrations"

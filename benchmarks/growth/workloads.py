@@ -56,7 +56,10 @@ class PublicChanges(ChangesConsumer):
 
 
 async def feed(browsers: int) -> tuple[float, int]:
-    """The browsers are ASGI connections within this process, so a web server's work is not included."""
+    """Return the CPU time of sending one write to all browsers, and the number of writes that were measured.
+
+    The browsers are ASGI connections within this process, so a web server's work is not included.
+    """
     received: asyncio.Queue[str] = asyncio.Queue()
 
     async def send(event: dict[str, Any]) -> None:

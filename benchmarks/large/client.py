@@ -58,7 +58,7 @@ class Repeater(threading.Thread):
 
 
 class Application:
-    """Its public methods are the calls."""
+    """The application on one host, whose public methods the benchmark calls from its own process."""
 
     def __init__(self) -> None:
         self._state = ProjectState()
@@ -194,7 +194,7 @@ def _nothing() -> None:
 
 
 def _migrate(operations: list[Any], state: ProjectState, *, is_backwards: bool = False) -> None:
-    """`state` is the one before the operations, in either direction."""
+    """Apply or unapply the operations as one migration. `state` is the one before them, in either direction."""
     migration = migrations.Migration("step", APP)
     migration.operations = operations
     with connection.schema_editor() as editor:
@@ -202,7 +202,7 @@ def _migrate(operations: list[Any], state: ProjectState, *, is_backwards: bool =
 
 
 def _test_database() -> tuple[Work, Work]:
-    """Return what creates it, and what destroys it."""
+    """Return a function that creates the test database, and one that destroys it."""
     creation, name = connection.creation, connection.settings_dict["NAME"]
     create = partial(creation.create_test_db, verbosity=0, autoclobber=True, serialize=False)
     return create, partial(creation.destroy_test_db, name, verbosity=0)
@@ -219,7 +219,7 @@ def _create_many_tables() -> None:
 
 
 def _drop_migrated_tables() -> None:
-    """This is much faster than migrating backwards."""
+    """Drop all tables except those of the benchmark's own app, which is much faster than migrating backwards."""
     tables = [name for name in connection.introspection.table_names() if not name.startswith(f"{APP}_")]
     with connection.schema_editor() as editor:
         if connection.vendor == "sqlite":

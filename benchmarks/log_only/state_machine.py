@@ -53,7 +53,7 @@ class LogOnlyStateMachine:
         return outcomes
 
     def stop(self) -> None:
-        """apply() never waits, so there is nothing to stop."""
+        """Do nothing, because apply() never waits."""
 
     def close(self) -> None:
-        """Nothing to close."""
+        """Do nothing, because there is no database to close."""

@@ -13,7 +13,7 @@ SAMPLE_INTERVAL: Final = 0.2  # seconds
 
 
 class Meter:
-    """read() covers the time since the last begin()."""
+    """Measures time, disk traffic and memory. read() covers the time since the last begin()."""
 
     def __init__(self) -> None:
         self.begin()

@@ -41,7 +41,7 @@ def server_database(suffix: str, template: str = "template0") -> Iterator[str]:
 
 
 def create_original(stack: ExitStack, directory: Path, kind: str, size: int) -> Original:
-    """`size` is in megabytes. `stack` drops a PostgreSQL database."""
+    """Create a stock database and fill it with `size` megabytes. Closing `stack` drops a PostgreSQL database."""
     directory.mkdir()
     name = stack.enter_context(server_database("original")) if kind == "postgresql" else ""
     database = {"ENGINE": "django.db.backends.sqlite3", "NAME": str(directory / "db.sqlite3")}

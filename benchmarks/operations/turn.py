@@ -25,7 +25,10 @@ SCAN: Final = "from raftlog.operations.recovery.elsewhere import changed_by_othe
 
 
 class Turn:
-    """Its public methods are the steps. Host a begins with the original's data."""
+    """One run of the operations on three hosts, with a public method for each step.
+
+    Host a begins with the original's data.
+    """
 
     def __init__(self, stack: ExitStack, original: Original, options: dict[str, Any]) -> None:
         self._original = original
@@ -44,7 +47,7 @@ class Turn:
         self._meter = Meter()
 
     def copy(self) -> None:
-        """The same data without raftlog, for comparison."""
+        """Measure a plain copy of the same data without raftlog, for comparison."""
         target = self._directory / "copy"
         title, command = "`cp` and `sync`", ["cp", "-r", "--reflink=never", self._original.directory, target]
         if self._original.database:
@@ -59,12 +62,12 @@ class Turn:
             self._raft("init", "--adopt", "--noinput")
 
     def start(self) -> None:
-        """The figures include the step before."""
+        """Start host a's node, and report the figures until it is ready, including those of the previous step."""
         self._start(self._first)
         self._report(f"{self._title}, until ready", self._meter.read())
 
     def settle(self) -> None:
-        """Like start(), until the node has compared its tables with their checksums."""
+        """Wait until the node has compared its tables with their checksums, and report the figures as start() does."""
         self._report(f"{self._title}, until the scan has ended", self._wait_for_scans())
 
     def scan(self) -> None:
@@ -112,7 +115,10 @@ class Turn:
 
     @contextmanager
     def _measured(self, title: str) -> Iterator[None]:
-        """If a node runs, an application writes meanwhile."""
+        """Measure the block, and report its figures under this title.
+
+        If a node runs, an application writes meanwhile.
+        """
         self._title = title
         os.sync()
         with ExitStack() as stack:

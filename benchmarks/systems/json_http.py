@@ -13,7 +13,10 @@ class JsonConnection(http.client.HTTPConnection):
     """A connection for one thread."""
 
     def call(self, path: str, body: Any = None) -> Any:
-        """POST the body, or GET without one. Raises Refused, OSError or HTTPException."""
+        """Send the body in a POST, or a GET if there is none, and return the decoded response.
+
+        Raises Refused, OSError or HTTPException.
+        """
         method, text = ("GET", None) if body is None else ("POST", json.dumps(body))
         self.request(method, path, text, {"Content-Type": "application/json"})
         response = self.getresponse()

@@ -17,7 +17,10 @@ from raftlog.raft.server.ports import Proposer
 
 @dataclass(frozen=True)
 class OnHost:
-    """`environment` is that of the host's node, and `checkout` the directory of another build of raftlog, if any."""
+    """A target that is used from one host of the cluster.
+
+    `environment` is that of the host's node, and `checkout` the directory of another build of raftlog, if any.
+    """
 
     environment: Mapping[str, str]
     checkout: Path | None = None
@@ -29,7 +32,7 @@ class OnHost:
 
 
 class LogTarget(OnHost):
-    """A put is an entry that no database applies."""
+    """A target for which each put appends an entry that no database applies."""
 
     def _proposer(self) -> Proposer:
         self.set_up()
@@ -46,7 +49,7 @@ class LogTarget(OnHost):
 
 
 class OrmTarget(OnHost):
-    """A put is a `create()`."""
+    """A target for which each put creates a row through the ORM."""
 
     def connect(self) -> Put:
         self.set_up()

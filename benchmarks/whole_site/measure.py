@@ -115,7 +115,10 @@ class Site:
 
 
 def figures(requests: Sequence[tuple[str, Request]], before: Sample, after: Sample) -> Row:
-    """Latencies include the requests that ended after the measurement, because those may have been starved."""
+    """Compute the figures of one measurement from its requests and the counters before and after it.
+
+    Latencies include the requests that ended after the measurement, because those may have been starved.
+    """
     seen = [(host, request) for host, request in requests if request.ended >= before.at]
     count = sum(request.is_ok and request.ended < after.at for _, request in seen)
     writes = max(sum(bool(request.wrote) for _, request in seen), 1)

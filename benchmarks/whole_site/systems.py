@@ -30,7 +30,7 @@ RAFTLOG_WORDS: Final = {"raftlog", "sqlite", "pg", "retry", "noleases"}
 
 
 def _as_user(user: str, command: list[Any]) -> list[Any]:
-    """Database servers refuse to run as root."""
+    """Return the command, changed to run as `user` if this process is root, because database servers refuse root."""
     prefix = ["setpriv", f"--reuid={user}", f"--regid={user}", "--init-groups", "--pdeathsig=KILL"]
     return command if os.geteuid() else [*prefix, *command]
 
@@ -146,7 +146,10 @@ class WithPostgreSQL(System):
 
 
 class Standbys(WithPostgreSQL):
-    """The primary runs all statements. A commit waits for the disk of one of two standbys."""
+    """A PostgreSQL primary with two standbys.
+
+    The primary runs all statements. A commit waits for the disk of one of two standbys.
+    """
 
     def start(self) -> None:
         self.create("a")
@@ -229,7 +232,7 @@ class Raftlog(WithPostgreSQL):
         return self.processes.run([sys.executable, "-m", "django", "raft", *arguments], env=self.environment("a"))
 
     def _status(self) -> Any:
-        """Ask through the system's own build, whose messages may differ from this one's."""
+        """Return the cluster's status from the system's own build, whose messages may differ from this one's."""
         return json.loads(self._raft("status", "--json", "--timeout", "10"))
 
     def compare_hosts(self) -> None:
@@ -325,7 +328,10 @@ class Galera(System):
             return (cursor.fetchone() or [None])[-1]
 
     def trouble(self) -> str:
-        """The servers learn each other's addresses, so they could bypass the proxy."""
+        """Return a complaint if the servers have bypassed the delaying proxy, or an empty string.
+
+        They could do so because they learn each other's addresses.
+        """
         near, far, established = "0100007F", "0200007F", "01"
         servers = {f"{near}:{port:04X}" for port in self.ports.values()}
         sockets = (line.split()[1:4] for line in Path("/proc/net/tcp").read_text().splitlines()[1:])
@@ -338,7 +344,7 @@ class Galera(System):
 
 
 def system_class(name: str) -> type[System]:
-    """Raises KeyError if there is no system with this name."""
+    """Return the class of the system with this name. Raises KeyError if there is none."""
     if name.startswith("raftlog-") and RAFTLOG_WORDS.issuperset(name.partition("@")[0].split("-")):
         return Raftlog
     return {"postgresql": Standbys, "postgresql-single": SingleServer, "sqlite": StockSQLite, "galera": Galera}[name]

@@ -42,7 +42,7 @@ def totals():
 
 
 def call(callers, items, begin, end, command="buy", list_length=1):
-    """Call the command until `end`. Returns the number of all orders, and that between `begin` and `end`.
+    """Call the command until `end`. Return the number of all orders, and that between `begin` and `end`.
 
     A call across either edge counts in part, so that long calls do not distort a short turn.
     """
@@ -69,7 +69,7 @@ def call(callers, items, begin, end, command="buy", list_length=1):
 
 
 def offer(command, rate, seconds):
-    """Start `rate` calls each second, however many are waiting, while holding a lock. Returns a count of each end."""
+    """Start `rate` calls each second, however many are waiting, while holding a lock. Count the outcomes."""
     import raftlog
     from benchmarks.commands.shop import commands
     from raftlog.contrib.locks import lock
@@ -117,7 +117,7 @@ def schedule_for_next_year(count):
 
 
 def delays_of_scheduled_calls(count):
-    """Schedule calls one by one, each shortly ahead. Returns the seconds after its time at which each has begun."""
+    """Schedule calls one by one, each shortly ahead. Return the seconds after its time at which each has begun."""
     from benchmarks.commands.shop.commands import buy
     from benchmarks.commands.shop.models import Order
 

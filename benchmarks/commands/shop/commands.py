@@ -46,7 +46,10 @@ def buy_with_sql(item_id: int, quantity: int) -> int:
 
 @raftlog.command(raises=[ValueError])
 def buy_slowly(item_id: int, quantity: int) -> int:
-    """Occupies the worker, but leaves the processor to the callers, as if they had machines of their own."""
+    """Place an order after sleeping for 20 ms.
+
+    That occupies the worker, but leaves the processor to the callers, as if they had machines of their own.
+    """
     time.sleep(0.02)
     return place_order(item_id, quantity)
 

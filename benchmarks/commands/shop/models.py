@@ -1,4 +1,4 @@
-"""As in README."""
+"""The models of README's example."""
 
 from django.db import models
 

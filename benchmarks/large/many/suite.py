@@ -30,7 +30,7 @@ def _test_class(base: Any, models: Sequence[Any]) -> type[unittest.TestCase]:
 
 
 def _run(base: Any, models: Sequence[Any], class_count: int, tests_of_class: int) -> None:
-    """Raises RuntimeError if a test fails."""
+    """Build and run a suite of test classes that derive from `base`. Raises RuntimeError if a test fails."""
     classes = [_test_class(base, models[number * len(models) // class_count :][:3]) for number in range(class_count)]
     suite = unittest.TestSuite(each("test_update") for each in classes for _ in range(tests_of_class))
     result = suite.run(unittest.TestResult())

@@ -8,7 +8,7 @@ from benchmarks.large.client import WRITE_INTERVAL, Repeater, serve
 
 
 class Application:
-    """Its public methods are the calls."""
+    """The application on one host, whose public methods the benchmark calls from its own process."""
 
     def fill(self, megabytes: int) -> None:
         from benchmarks.operations.shop.data import fill

@@ -75,7 +75,7 @@ def payment(request):
 
 
 def shop(request):
-    """A product's page, which a POST adds to the cart. No two users write the same row."""
+    """Show a product's page and, for a POST, add the product to the cart. No two users write the same row."""
     user, now = request.user, timezone.now()
     assert user.is_authenticated
     Profile.objects.get(user=user)
