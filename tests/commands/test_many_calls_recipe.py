@@ -16,7 +16,7 @@ def guide(leader, declare):
     orders = SimpleNamespace(create=functools.partial(Order.objects.create, made_at=timezone.now()))
     names = {"Item": Item, "Order": SimpleNamespace(objects=orders), "__name__": __name__}
     names["command"] = lambda **options: functools.partial(declare, **options)
-    exec(recipe("docs/howto/commands.md", "many-calls"), names)
+    exec(recipe("docs/howto/batching.md", "many-calls"), names)
     return SimpleNamespace(**names)
 
 
