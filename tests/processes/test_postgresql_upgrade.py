@@ -1,4 +1,4 @@
-"""The recipe of docs/operations/upgrades.md takes three hosts, one by one, from the oldest PostgreSQL to the newest."""
+"""docs/operations/upgrade-postgresql.md takes three hosts, one by one, from the oldest PostgreSQL to the newest."""
 
 import json
 import os

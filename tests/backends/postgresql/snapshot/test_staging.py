@@ -1,4 +1,4 @@
-"""A pg_dump of a host is usable elsewhere after one of the commands in docs/operations/backups.md."""
+"""A pg_dump of a host is usable elsewhere after one of the commands in docs/operations/snapshots.md."""
 
 import os
 import re
@@ -13,7 +13,7 @@ from tests.backends import postgresql
 
 pytestmark = [pytest.mark.postgresql, pytest.mark.long("integration")]
 
-PAGE = (ROOT / "docs" / "operations" / "backups.md").read_text()
+PAGE = (ROOT / "docs" / "operations" / "snapshots.md").read_text()
 SECTION = PAGE.partition("## Copy the database for staging")[2].partition("\n#")[0]
 RESTORE, DROP_TRIGGERS = re.findall(r"^\$ (.+)$", SECTION, re.MULTILINE)
 
