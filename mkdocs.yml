@@ -41,55 +41,70 @@ plugins:
   - search
 nav:
   - Home: index.md
-  - Add replicated state: tutorial-state.md
-  - Inspect it in the admin: howto/admin.md
-  - Change the membership: operations/members.md
   - Before you begin:
       - Is raftlog for you?: is-it-for-you.md
       - Limits: limits.md
       - Compatibility: compatibility.md
       - Raft in a minute: raft.md
-  - Commands:
-      - Writing commands: howto/commands.md
+  - "Start: your own models":
+      - Tutorial: tutorial-state.md
+      - Rules for two databases: howto/routing.md
+  - "Start: the whole database":
+      - Tutorial: tutorial.md
+  - Write your code:
+      - A command or the ORM?: howto/choosing.md
+      - Commands: howto/commands.md
+      - The ORM and transactions: howto/transactions.md
+      - Tests: howto/testing.md
+  - Go to production:
+      - Deployment: howto/deploy.md
+      - If you use PostgreSQL: howto/postgresql.md
+      - If you have data already: operations/setup.md
+      - Releases: operations/upgrades.md
+      - Backups: operations/backups.md
+      - Checklist: operations/checklist.md
+  - "Advanced: commands":
       - Scheduled and periodic calls: howto/scheduling.md
-      - Idempotency: howto/exactly-once.md
       - Mail and webhooks: howto/effects.md
+      - Idempotency: howto/exactly-once.md
+      - Many calls at once: howto/batching.md
+      - Secrets in calls: howto/secrets.md
       - Actors and history: howto/history.md
       - Command middleware: howto/command-middleware.md
-      - Testing: howto/testing.md
-  - Models and queries:
-      - A whole site on three nodes: tutorial.md
-      - Replicating some models: howto/routing.md
+      - Locks and singletons: howto/locks.md
+  - "Advanced: two databases":
       - Transactions beside default: howto/routing-transactions.md
       - Migrations beside default: howto/routing-migrations.md
       - Moving a model: howto/moving.md
+      - Trying a package first: howto/routing-packages.md
+      - Outages of default: howto/routing-outages.md
       - Replicating logins: howto/logins.md
-      - Transactions: howto/transactions.md
+  - "Advanced: models and queries":
       - Reads: howto/reads.md
       - Large tables: howto/large-tables.md
       - Uploaded files: howto/files.md
+      - Change feed: howto/changes.md
       - Packaged applications: howto/packaged-applications.md
       - Recipes for other packages: howto/recipes.md
-  - Operations:
-      - operations/setup.md
+  - "Advanced: deployment":
+      - Kubernetes and Compose: howto/containers.md
+      - Load balancers: howto/load-balancers.md
+      - operations/releases.md
       - operations/nodes.md
-      - operations/upgrades.md
       - operations/security.md
-      - operations/disk-space.md
-      - Monitoring: howto/monitoring.md
-      - operations/troubleshooting.md
-      - operations/recovery.md
-      - Copy or move the database: operations/copies.md
       - Workers and jobs: howto/temporary-learners.md
       - Multiple regions: howto/wide-area.md
-  - Optional parts:
-      - PostgreSQL: howto/postgresql.md
-      - operations/backups.md
+  - "Advanced: operations":
+      - The admin: howto/admin.md
+      - Monitoring: howto/monitoring.md
+      - Change the membership: operations/members.md
+      - operations/troubleshooting.md
+      - operations/recovery.md
       - operations/restore.md
-      - Locks and singletons: howto/locks.md
-      - Change feed: howto/changes.md
-      - Deployment: howto/deploy.md
-      - Kubernetes and Compose: howto/containers.md
+      - operations/snapshots.md
+      - Copy or move the database: operations/copies.md
+      - operations/disk-space.md
+      - operations/upgrade-postgresql.md
   - Reference:
       - Python API: reference/api.md
       - Settings: reference/settings.md
@@ -104,7 +119,7 @@ nav:
       - API stability: reference/stability.md
       - What raftlog patches: reference/patches.md
       - Glossary: glossary.md
-  - How it works:
+  - "Advanced: how it works":
       - Safety: safety.md
       - Performance: performance.md
       - Design decisions: decisions.md

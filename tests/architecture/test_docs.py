@@ -4,6 +4,7 @@ The generated pages are current, the sidebar lists every page, and each printed 
 """
 
 import re
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
@@ -15,6 +16,14 @@ from tests import api_reference
 ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "docs"
 SUBCOMMAND = re.compile(r"(?:manage\.py |django-admin |`)raft (?P<name>[a-z][a-z-]*)(?P<arguments>[^`\n|#&;]*)")
+PATH_TO_PRODUCTION = [
+    "howto/choosing.md",
+    "howto/testing.md",
+    "howto/deploy.md",
+    "operations/upgrades.md",
+    "operations/backups.md",
+    "operations/checklist.md",
+]
 
 
 def test_each_error_is_in_the_reference():
@@ -33,10 +42,21 @@ def all_pages():
     return {page.relative_to(DOCS).as_posix() for page in DOCS.rglob("*.md")}
 
 
-def test_the_home_page_has_few_links_and_leads_to_each_main_use():
-    linked = re.findall(r"\]\(([\w/-]+\.md)", (DOCS / "index.md").read_text())
-    assert {"tutorial-state.md", "howto/admin.md", "operations/members.md", "limits.md"} <= set(linked)
-    assert len(linked) <= 10
+def linked_pages(page, section=""):
+    """Return the pages that a page links to, in order. With `section`, only the links after that heading count."""
+    text = (DOCS / page).read_text()
+    if section:
+        text = text.partition(f"\n## {section}\n")[2]
+    targets = [((DOCS / page).parent / link).resolve() for link in re.findall(r"\]\(([\w./-]+\.md)", text)]
+    return [target.relative_to(DOCS.resolve()).as_posix() for target in targets]
+
+
+@pytest.mark.parametrize("start", [["tutorial-state.md", "howto/routing.md"], ["tutorial.md"]], ids=lambda s: s[0])
+def test_the_home_page_shows_the_path_to_production_and_each_page_leads_to_the_next(start):
+    path = start + PATH_TO_PRODUCTION
+    assert [page for page in linked_pages("index.md") if page in path] == path
+    for page, following in pairwise(path):
+        assert following in linked_pages(page, "Next steps"), page
 
 
 def test_the_sidebar_lists_every_page():
