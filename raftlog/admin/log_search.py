@@ -26,6 +26,7 @@ from raftlog.admin.log_sentences import (
 )
 from raftlog.admin.log_values import FieldDisplay, readable, without_icon
 from raftlog.admin.row_access import RowAccess
+from raftlog.commands.values.secret_values import scalars_in
 
 _STORED_PARTS: Final = ("command", "actor", "arguments", "idempotency_key", "result", "exception", "message", "tables")
 _NUMBER: Final = re.compile(r"\d+([.,]\d+)*")
@@ -107,17 +108,9 @@ def _pattern(term: str) -> re.Pattern[str]:
 
 def _stored_values(item: dict[str, Any]) -> Iterator[Any]:
     for name in _STORED_PARTS:
-        yield from _leaves(item.get(name))
+        yield from scalars_in(item.get(name))
     for change in item.get("changes", ()):
-        yield from _leaves([change.get("key"), change.get("values"), change.get("sql")])
-
-
-def _leaves(value: Any) -> Iterator[Any]:
-    if isinstance(value, dict | list | tuple | set | frozenset):
-        for each in value.values() if isinstance(value, dict) else value:
-            yield from _leaves(each)
-    else:
-        yield value
+        yield from scalars_in([change.get("key"), change.get("values"), change.get("sql")])
 
 
 def _has_word(value: Any, word: str) -> bool:
