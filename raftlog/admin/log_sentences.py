@@ -20,7 +20,7 @@ from raftlog.admin.stored_values import key_as_text, key_of
 from raftlog.apply.metadata.table_names import models_by_table
 from raftlog.operations.inspection import entries
 from raftlog.operations.inspection.entries import shorten, summary_of, time_of
-from raftlog.utils.english import english_text
+from raftlog.utils.english import counted, english_text
 
 OUTCOMES: Final = {
     entries.SUCCEEDED: "Succeeded",
@@ -131,7 +131,7 @@ def _objects(table: str, changes: list[dict[str, Any]]) -> str:
     count = sum(change.get("count", 1) for change in changes)
     keys: list[Any] = list(dict.fromkeys(map(key_of, changes))) if count <= MAX_LISTED_KEYS else [None]
     if None in keys:
-        return f"{count:,} {one if count == 1 else many}"
+        return counted(count, one, many)
     return f"{one if len(keys) == 1 else many} {_enumerated(keys)}"
 
 
