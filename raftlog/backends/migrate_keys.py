@@ -11,10 +11,10 @@ from django.db import connections
 from django.db.migrations import Migration
 from django.db.migrations.operations.base import OperationCategory
 from django.db.models.signals import post_migrate
-lazy from django.db.migrations.executor import MigrationExecutor  # only `migrate` needs these
 
 from raftlog.apply.port import BackendPort
-lazy from raftlog.backends.used_keys import raise_new_tables, read_new_tables
+lazy from raftlog.backends.used_keys import raise_new_tables, read_new_tables  # only `migrate` needs these
+lazy from raftlog.django_internals.migrations import migration_plan
 
 # The categories of the operations that insert no rows. A project's own operation may have none.
 _SCHEMA_ONLY: Final = (OperationCategory.ADDITION, OperationCategory.REMOVAL, OperationCategory.ALTERATION)
@@ -64,8 +64,7 @@ def _end(*, using: str, verbosity: int = 1, stdout: Any = None, **kwargs: Any) -
 
 def _unapplied_data_migration(connection: Any) -> Migration | None:
     """Return a migration that a later `migrate` will apply, and that may insert rows."""
-    executor = MigrationExecutor(connection)
-    for migration, _ in executor.migration_plan(executor.loader.graph.leaf_nodes()):
+    for migration, _ in migration_plan(connection):
         if any(operation.category not in _SCHEMA_ONLY for operation in migration.operations):
             return migration
     return None

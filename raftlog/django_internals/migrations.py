@@ -4,10 +4,12 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Any
 
+from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 from django.db.migrations import Migration, RunPython, RunSQL, SeparateDatabaseAndState
 from django.db.migrations.operations.base import Operation
 from django.db.migrations.state import ProjectState
+lazy from django.db.migrations.executor import MigrationExecutor  # most processes make no plan
 
 from raftlog.utils.upstream import require
 
@@ -17,6 +19,12 @@ require(RunSQL, "database_forwards", "database_backwards")
 require(BaseDatabaseSchemaEditor, "deferred_sql")
 
 type AfterMigration = Callable[[Migration, BaseDatabaseSchemaEditor], None]
+
+
+def migration_plan(connection: BaseDatabaseWrapper) -> list[tuple[Migration, bool]]:
+    """Return the migrations that a plain `migrate` would run on this database, each with whether it runs backwards."""
+    executor = MigrationExecutor(connection)
+    return executor.migration_plan(executor.loader.graph.leaf_nodes())
 
 
 def call_after(migration: Migration, *, applied: AfterMigration, unapplied: AfterMigration) -> None:

@@ -11,13 +11,13 @@ from typing import Final
 
 import msgspec
 from django.db import DEFAULT_DB_ALIAS, DatabaseError, connections
-lazy from django.db.migrations.executor import MigrationExecutor
 
 import raftlog
 from raftlog.client.loaded_release import LoadedRelease, own_release
 from raftlog.client.own_database import is_own_database
 from raftlog.conf import Settings
 from raftlog.conf.aliases import other_databases
+from raftlog.django_internals.migrations import migration_plan
 from raftlog.exceptions import RaftlogError
 from raftlog.node.releases.launch import Launch
 from raftlog.operations.ask import fetch_status, in_parallel
@@ -104,8 +104,7 @@ def _default_refusal(settings: Settings) -> str:
     """
     if DEFAULT_DB_ALIAS not in other_databases(settings.database):
         return ""
-    executor = MigrationExecutor(connections[DEFAULT_DB_ALIAS])
-    plan = executor.migration_plan(executor.loader.graph.leaf_nodes())
+    plan = migration_plan(connections[DEFAULT_DB_ALIAS])
     return f"DATABASES['default'] lacks the migration {plan[0][0]}. Run `manage.py migrate`" if plan else ""
 
 

@@ -32,7 +32,6 @@ from django.apps.registry import Apps
 from django.core.management import call_command
 from django.core.management.base import CommandError, CommandParser
 from django.db import DEFAULT_DB_ALIAS, connections
-from django.db.migrations.executor import MigrationExecutor
 from django.db.migrations.loader import MigrationLoader
 from django.db.models import Model
 from rich.table import Table
@@ -56,6 +55,7 @@ from raftlog.contrib.beside_default.moving.returning import returning_models
 from raftlog.contrib.beside_default.moving.shared_default import reasons_against_returning
 from raftlog.contrib.beside_default.moving.skipped_migrations import refuse_skipped_changes
 from raftlog.contrib.beside_default.moving.tables import labels_of
+from raftlog.django_internals.migrations import migration_plan
 from raftlog.management.confirm import add_noinput_argument, confirm
 from raftlog.management.output import PERCENT, Output, table
 from raftlog.operations.recovery.copies import refuse_copy
@@ -206,8 +206,7 @@ def find_kept(labels: list[str], models: Models) -> set[type[Model]]:
 def describe_unapplied(aliases: Collection[str]) -> str:
     """Name the first migration that one of these databases lacks, or return ""."""
     for alias in aliases:
-        executor = MigrationExecutor(connections[alias])
-        if plan := executor.migration_plan(executor.loader.graph.leaf_nodes()):
+        if plan := migration_plan(connections[alias]):
             return f"{plan[0][0]} has not been applied to {alias!r}. Run `manage.py migrate` first."
     return ""
 
@@ -221,8 +220,7 @@ def applied_models(alias: str) -> Apps:
 def refuse_skipped_migrations(direction: MoveDirection) -> None:
     """Raise the CommandError that `migrate` would raise for a migration that misses the old rows."""
     alias = direction.source.alias
-    executor = MigrationExecutor(connections[alias])
-    plan = executor.migration_plan(executor.loader.graph.leaf_nodes())
+    plan = migration_plan(connections[alias])
     with routing_only():
         refuse_skipped_changes(direction, plan, applied_models(alias))
 
