@@ -95,7 +95,7 @@ def result_context(request: HttpRequest, comparison: RowComparison, report: Clus
 
 def overtaken_nodes(comparison: RowComparison, report: ClusterReport) -> set[str]:
     """Return the nodes that differed and may have been repaired, which takes a restart, and report nothing now."""
-    age = clock.wall_microseconds() / 1_000_000 - comparison.began_at
+    age = clock.wall_seconds() - comparison.began_at
     different = {each["node"] for each in comparison.found["differences"]}
     restarted = {node_id for node_id, row in members_of(report).items() if row.reachable and 0 < row.uptime < age}
     return (different & restarted) - diverged_nodes(report)

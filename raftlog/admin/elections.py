@@ -100,7 +100,7 @@ def terms_of(events: list[dict[str, Any]]) -> list[dict[str, Any]]:
             first[event["term"]] = event
     causes = [event for event in events if event["kind"] in ELECTION_CAUSES]
     terms: list[dict[str, Any]] = []
-    until = clock.wall_microseconds() / 1_000_000
+    until = clock.wall_seconds()
     for term in sorted(first, reverse=True)[:SHOWN_TERMS]:
         event = first[term]
         before = [cause for cause in causes if cause["at"] <= event["at"] and cause["term"] in (term - 1, term)]

@@ -41,7 +41,7 @@ def _seconds_until_end() -> float:
     try:
         if not is_marked(own_data_dir(), HOLD):
             return -inf
-        seconds_left = os.stat(own_data_dir() / HOLD).st_mtime - clock.wall_microseconds() / 1e6
+        seconds_left = os.stat(own_data_dir() / HOLD).st_mtime - clock.wall_seconds()
     except OSError, ImproperlyConfigured:
         return -inf
     return seconds_left if seconds_left <= MAX_HOLD else -inf

@@ -30,7 +30,7 @@ from raftlog.utils import clock
 if sys.platform != "win32":  # see conf/platforms.py
     import fcntl
 
-LOADED_AT: Final = clock.wall_microseconds() / 1e6  # Django imports this module before the models and the commands
+LOADED_AT: Final = clock.wall_seconds()  # Django imports this module before the models and the commands
 MAX_DEPTH: Final = 8  # of the lists and dictionaries in a setting
 _ENTRY_POINTS: Final = {"django.core.wsgi", "django.core.asgi"}
 _TEST_SERVER: Final = "django.core.servers.basehttp"  # Django's test tools import the entry point through this module
@@ -100,7 +100,7 @@ def _report() -> bool:
             fcntl.flock(file, fcntl.LOCK_EX)
             latest = decode_release(file.read())
             # The last case is a clock that was set back.
-            if latest is None or not LOADED_AT <= latest.loaded_at <= clock.wall_microseconds() / 1e6:
+            if latest is None or not LOADED_AT <= latest.loaded_at <= clock.wall_seconds():
                 file.seek(0)
                 file.write(msgspec.json.encode(_own))
                 file.truncate()

@@ -81,7 +81,7 @@ class EventHistory:
     def note_event(self, event: events.Event) -> None:
         if kind := KINDS.get(type(event)):
             leader = leader_after(event, self._node_id)
-            noted = ElectionEvent(clock.wall_microseconds() / 1e6, event.term, kind, leader, str(event))
+            noted = ElectionEvent(clock.wall_seconds(), event.term, kind, leader, str(event))
             with self._lock:
                 if leader and (leader, event.term) != self._leader:
                     self._leader = (leader, event.term)
@@ -98,7 +98,7 @@ class EventHistory:
         size = sum([len(outcome.result) for outcome in outcomes])
         failed = sum([1 for outcome in outcomes if outcome.status])
         with self._lock:
-            self._batches.append(Batch(last_index, clock.wall_microseconds() / 1e6, outcomes, size))
+            self._batches.append(Batch(last_index, clock.wall_seconds(), outcomes, size))
             self._entries += len(outcomes) + 1
             self._bytes += size
             self.counts["applied"] += len(outcomes)

@@ -142,7 +142,7 @@ class Live:
             latencies = quantiles([count - old for count, old in zip(counts, before, strict=True)], (0.5, 0.99))
         self._last_counts = (now, commit_index, list(counts))
         return Sample(
-            at=clock.wall_microseconds() / 1_000_000,
+            at=clock.wall_seconds(),
             commit_index=commit_index,
             per_second=round(rate, 1),
             term=raft.current_term,

@@ -92,7 +92,7 @@ def milliseconds(value: Any) -> str | None:
 @register.filter
 def age(moment: datetime) -> str:
     """Return the time since `moment` like Django's `timesince`, but "less than a minute" instead of "0 minutes"."""
-    now = datetime.fromtimestamp(clock.wall_microseconds() / 1e6, UTC)
+    now = datetime.fromtimestamp(clock.wall_seconds(), UTC)
     return timesince(moment, now) if now - moment >= timedelta(minutes=1) else "less than a minute"
 
 

@@ -30,6 +30,11 @@ def wall_microseconds() -> int:
     return _time_ns() // 1000
 
 
+def wall_seconds() -> float:
+    """Return the Unix time, by this machine's wall clock."""
+    return wall_microseconds() / 1e6
+
+
 def sleep(seconds: float) -> None:
     # A server may apply gevent's patches after this module was loaded.
     (time.sleep if has_green_threads() else _sleep)(seconds)

@@ -219,7 +219,7 @@ class BackupSchedule(Component):
         logger.info("backup %s of entry %d; %d older files deleted", made.name, index, len(made.deleted), extra=fields)
 
     def _is_due(self, listing: Listing) -> bool:
-        now, interval = clock.wall_microseconds() / 1e6, self._settings.backup_interval or math.inf
+        now, interval = clock.wall_seconds(), self._settings.backup_interval or math.inf
         # A backup from far in the future was made with a wrong clock, and must not suspend the schedule.
         recent = [file for file in listing.snapshots if abs(now - file.made_at.timestamp()) < interval]
         return listing.has_open_gap or all(self._log.contains(file.last) is False for file in recent)

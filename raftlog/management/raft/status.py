@@ -126,7 +126,7 @@ def rendered(report: ClusterReport, *, is_verbose: bool = False) -> RenderableTy
     sentences = [temporary_learners_sentence(report), primary_sentence(report)]
     if is_verbose:
         columns, write_lock = list(cells_of(MemberReport(node_id=""))), write_lock_sentence(report)
-        dates = date_sentences(report, clock.wall_microseconds() / 1e6)
+        dates = date_sentences(report, clock.wall_seconds())
         sentences += [*releases(report), lease_sentence(report), feature_sentence(report), *dates]
     else:
         columns, write_lock = list(USUAL_COLUMNS), long_held_lock(report)

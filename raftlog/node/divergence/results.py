@@ -39,7 +39,7 @@ class ComparisonResults:
     def start(self, request: StartComparison) -> Acknowledgement:
         with self._lock:
             if self._running is None:
-                begun = RowComparison(began_at=clock.wall_microseconds() / 1_000_000)
+                begun = RowComparison(began_at=clock.wall_seconds())
                 threading.Thread(target=self._compare, args=[begun], name="raftlog-comparison", daemon=True).start()
                 self._running = begun
         return Acknowledgement()

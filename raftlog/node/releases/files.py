@@ -219,7 +219,7 @@ def _changed_at(path: str) -> float:
 def _times_of_writing(paths: Iterable[str]) -> dict[str, float]:
     """Return when each of the project's own files was written, unless that is in the future, by another clock."""
     times = {path: _written_at(path) for path in paths if os.path.isfile(path) and not is_installed(path)}
-    now = clock.wall_microseconds() / 1e6
+    now = clock.wall_seconds()
     return {path: time for path, time in times.items() if time <= now}
 
 

@@ -63,7 +63,7 @@ class Launch:
         """Note each SIGHUP from now on, and admit the signals that execute_again() has blocked."""
 
         def note(*_: object) -> None:
-            self.hangup_at = clock.wall_microseconds() / 1e6
+            self.hangup_at = clock.wall_seconds()
 
         signal.signal(signal.SIGHUP, note)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, _blocked_signals())

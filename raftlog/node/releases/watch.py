@@ -144,7 +144,7 @@ class ReleaseWatch(Component):
             self._refuse(checked.refusal)
         elif not is_asked and DIRECTORY in self._web.differences(checked.loaded):
             self._refuse(self._describe_other_directory(checked))
-        elif 0 <= clock.wall_microseconds() / 1e6 - change.changed_at < QUIET_TIME:
+        elif 0 <= clock.wall_seconds() - change.changed_at < QUIET_TIME:
             self._note_wait("the project's files to stop changing")
         else:
             self._follow(files, change)

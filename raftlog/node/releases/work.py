@@ -62,7 +62,7 @@ class HostWork(Component):
     @HoldWork.handler
     def _hold_work(self, request: HoldWork) -> bool:
         with self._lock:
-            now = clock.wall_microseconds() / 1e6
+            now = clock.wall_seconds()
             self._held_until[request.sender] = now + min(request.seconds, MAX_HOLD)
             self._held_until = {sender: until for sender, until in self._held_until.items() if until > now}
             if not self._held_until:
@@ -77,5 +77,5 @@ class HostWork(Component):
 def end_hold(data_dir: Path) -> None:
     """Let the hold lapse now. The marker stays, so that a call can tell that a hold has overlapped it."""
     with suppress(OSError):
-        ends_at = min((data_dir / HOLD).stat().st_mtime, clock.wall_microseconds() / 1e6)
+        ends_at = min((data_dir / HOLD).stat().st_mtime, clock.wall_seconds())
         os.utime(data_dir / HOLD, (ends_at, ends_at))

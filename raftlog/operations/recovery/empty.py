@@ -36,7 +36,7 @@ def move_aside(settings: Settings) -> Iterator[str]:
 
 def now_stamp() -> str:
     """Return a timestamp for naming files that are moved aside, precise enough that a rerun cannot overwrite them."""
-    return datetime.fromtimestamp(clock.wall_microseconds() / 1e6, UTC).strftime("%Y%m%d-%H%M%S-%f")
+    return datetime.fromtimestamp(clock.wall_seconds(), UTC).strftime("%Y%m%d-%H%M%S-%f")
 
 
 def move_directory(settings: Settings, stamp: str) -> list[str]:

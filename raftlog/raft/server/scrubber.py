@@ -65,7 +65,7 @@ class Scrubber(Component):
             seconds = clock.monotonic() - began_at
             self.passes += 1
             self._last_pass = ScrubPass(
-                ended_at=clock.wall_microseconds() / 1e6,
+                ended_at=clock.wall_seconds(),
                 seconds=round(seconds, 3),
                 read_bytes=self._read_bytes,
                 findings=len(self.findings),

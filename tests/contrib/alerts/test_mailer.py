@@ -81,7 +81,7 @@ def site(tmp_path, settings, monkeypatch):
     options = {"host": "127.0.0.1", "port": port}
     settings.MAILERS = {"default": {"BACKEND": "django.core.mail.backends.smtp.EmailBackend", "OPTIONS": options}}
     site = Site(tmp_path, server.handler)
-    clock = SimpleNamespace(monotonic=lambda: site.now, wall_microseconds=lambda: site.now * 1e6)
+    clock = SimpleNamespace(monotonic=lambda: site.now, wall_seconds=lambda: site.now)
     monkeypatch.setattr(mailer, "clock", clock)
     monkeypatch.setattr(mailer, "collect", lambda settings, ask: site.report)
     yield site
