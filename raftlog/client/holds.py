@@ -18,6 +18,7 @@ from raftlog.client.this_process import current_node
 from raftlog.client.waits import Wait, WaitEvent
 from raftlog.raft.log.markers import HOLD, TRANSACTIONS, is_marked
 from raftlog.utils import clock
+from raftlog.utils.threads import is_raftlogs
 
 MAX_HOLD: Final = 30.0  # seconds. A marker that is further ahead has outlived a step of the clock, and is ignored
 POLL_INTERVAL: Final = 0.02  # seconds
@@ -54,7 +55,7 @@ def is_held() -> bool:
     """
     if not seconds_held():
         return False
-    is_of_node = current_node() is not None or threading.current_thread().name.startswith("raftlog-")
+    is_of_node = current_node() is not None or is_raftlogs(threading.current_thread())
     return not (is_of_node or is_in_transaction())
 
 

@@ -7,8 +7,9 @@ from typing import Final, override
 
 from raftlog.client.interruptible import InterruptibleWork
 from raftlog.contrib.tasks.programs import POLL_INTERVAL, Programs
-from raftlog.contrib.tasks.threads import POOL_LOOP, functions_on_stack, is_raftlogs
+from raftlog.contrib.tasks.threads import POOL_LOOP, functions_on_stack
 from raftlog.utils import clock
+from raftlog.utils.threads import is_raftlogs
 
 GRACE: Final = 5.0  # seconds that an attempt has to end after its time limit
 

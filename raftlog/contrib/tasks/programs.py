@@ -20,8 +20,9 @@ from typing import Final, override
 import psutil
 
 from raftlog.contrib.tasks.multiprocessing_internals import helper_pids
-from raftlog.contrib.tasks.threads import POOL_LOOP, functions_on_stack, is_raftlogs
+from raftlog.contrib.tasks.threads import POOL_LOOP, functions_on_stack
 from raftlog.utils import clock, prctl
+from raftlog.utils.threads import is_raftlogs
 
 KILL_TIME: Final = 1.0  # seconds to wait for the effect of SIGKILL
 POLL_INTERVAL: Final = 0.02  # seconds

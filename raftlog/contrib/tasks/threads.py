@@ -1,15 +1,10 @@
-"""Tells raftlog's threads and those of a pool from the others."""
+"""Tells the threads of a pool from the others, by the functions that they are running."""
 
-import threading
 import traceback
 from types import FrameType
 from typing import Final
 
 POOL_LOOP: Final = ("concurrent.futures.thread", "_worker")
-
-
-def is_raftlogs(thread: threading.Thread) -> bool:
-    return thread.name.startswith("raftlog-")
 
 
 def functions_on_stack(frame: FrameType | None) -> list[tuple[str | None, str]]:

@@ -17,11 +17,11 @@ from django.db import connections
 from raftlog.client.write_lock import abandon_write_lock
 from raftlog.contrib.tasks.attempt import GRACE, Attempt
 from raftlog.contrib.tasks.programs import POLL_INTERVAL, WorkerPrograms, forbid_new_programs
-from raftlog.contrib.tasks.threads import is_raftlogs
 from raftlog.contrib.tasks.time_limit import is_supervised, timed_out, worker_programs
 from raftlog.contrib.tasks.watchdog import Watchdog
 from raftlog.utils import clock
 from raftlog.utils.log_fields import log_fields
+from raftlog.utils.threads import is_raftlogs
 
 logger = logging.getLogger("raftlog.tasks")
 

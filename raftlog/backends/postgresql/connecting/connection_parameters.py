@@ -19,6 +19,7 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from psycopg.pq import PGconn
 
 from raftlog.conf import SettingsError, SettingsProblem, current_settings
+from raftlog.utils.threads import is_raftlogs
 
 NEEDS_DIRECT: Final = (
     "the connection to PostgreSQL goes through a pooler such as PgBouncer, but the node needs database sessions of "
@@ -122,7 +123,7 @@ def parameters_for(local_parameters: dict[str, Any], address: str) -> dict[str, 
 
 
 def is_node_thread() -> bool:
-    return threading.current_thread().name.startswith("raftlog-")
+    return is_raftlogs(threading.current_thread())
 
 
 def has_pooler(connection: psycopg.Connection[Any]) -> bool:
