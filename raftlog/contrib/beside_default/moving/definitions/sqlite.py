@@ -4,6 +4,7 @@ from collections.abc import Iterator, Sequence
 from itertools import groupby
 from typing import Final
 
+from raftlog.backends.sqlite3.schema.columns import affinity
 from raftlog.contrib.beside_default.moving.definitions.definition import Definition, Importance, foreign_key_text
 from raftlog.contrib.beside_default.moving.tables import fetch, quoted
 from raftlog.sql.files import load_sql
@@ -11,17 +12,6 @@ from raftlog.sql.tokens import Token, TokenKind, Words, sqlite_tokens
 
 _SQL: Final = load_sql(__name__)
 _TABLE_CONSTRAINTS: Final = ("CONSTRAINT", "PRIMARY", "UNIQUE", "CHECK", "FOREIGN")
-# The first of these that a declared type contains decides its affinity: https://www.sqlite.org/datatype3.html
-_AFFINITIES: Final = {
-    "int": "numeric",  # INTEGER affinity stores the same values as NUMERIC
-    "char": "text",
-    "clob": "text",
-    "text": "text",
-    "blob": "blob",
-    "real": "real",
-    "floa": "real",
-    "doub": "real",
-}
 
 
 def read(alias: str, table: str) -> list[Definition]:
@@ -39,8 +29,8 @@ def read(alias: str, table: str) -> list[Definition]:
 
 def type_text(db_type: str) -> str:
     """Return the affinity of a declared type, which is all that SQLite takes from it."""
-    found = (affinity for part, affinity in _AFFINITIES.items() if part in db_type.lower())
-    return next(found, "numeric" if db_type else "blob")
+    name = affinity(db_type).lower()
+    return "numeric" if name == "integer" else name  # the two affinities store the same values
 
 
 def check_text(condition: str) -> str:
