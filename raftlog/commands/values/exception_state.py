@@ -93,11 +93,6 @@ def rebuild(declared: type[Exception], state: bytes, text: str) -> Exception:
     return error
 
 
-def attribute_names(state: bytes) -> list[str]:
-    _path, _arguments, attributes = codec.decode(state)
-    return list(attributes)
-
-
 def _with_text_only(kind: type[Exception], text: str) -> Exception:
     if issubclass(kind, ExceptionGroup):
         return _new_exception(kind, [text, [text]])

@@ -29,7 +29,6 @@ from raftlog.utils.redaction import without_credentials
 CHECK_TIMEOUT: Final = 120.0  # seconds
 POLL_INTERVAL: Final = 0.2  # seconds between checks whether the node is stopping
 MAX_ERROR: Final = 300  # characters
-RESTART_BY_HAND: Final = "Restart the node by hand"
 _PREFIX: Final = "raftlog has checked the release: "  # the project may print other lines
 _REFUSALS: Final = (FailureCause.WRONG_SECRET, FailureCause.WRONG_CERTIFICATE)
 
