@@ -20,7 +20,7 @@ from raftlog.contrib.beside_default.migrating.tables import is_elsewhere
 from raftlog.contrib.beside_default.moving import records
 from raftlog.contrib.beside_default.moving.digest import count_in, digest_of_table
 from raftlog.contrib.beside_default.moving.records import MIGRATING, Record, Records
-from raftlog.contrib.beside_default.moving.tables import count_rows, has_rows, is_movable
+from raftlog.contrib.beside_default.moving.tables import count_rows, has_rows, is_movable, owner_of
 from raftlog.operations.key_sequences import last_key
 from raftlog.utils.staleness import local_reads
 
@@ -194,8 +194,7 @@ def target_of(model: type[Model]) -> str | None:
     """Return the alias in which the routers want the model's table, or None if that is a third one."""
     if is_elsewhere(model, DEFAULT_DB_ALIAS):
         return current_settings().database
-    owner = model._meta.auto_created  # of a many-to-many table
-    is_local = router.allow_migrate_model(DEFAULT_DB_ALIAS, owner if isinstance(owner, type) else model)
+    is_local = router.allow_migrate_model(DEFAULT_DB_ALIAS, owner_of(model))
     return DEFAULT_DB_ALIAS if is_local else None
 
 

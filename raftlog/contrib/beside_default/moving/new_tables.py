@@ -14,6 +14,7 @@ from raftlog.contrib.beside_default.moving import old_tables, records
 from raftlog.contrib.beside_default.moving.digest import count_in, digest_of_table
 from raftlog.contrib.beside_default.moving.location import DatabaseView, MoveDirection
 from raftlog.contrib.beside_default.moving.records import MIGRATING, Record, State
+from raftlog.contrib.beside_default.moving.tables import owner_of
 from raftlog.django_internals.migrations import database_operations
 
 
@@ -114,16 +115,11 @@ def drop_unused(alias: str, created: list[type[Model]]) -> None:
         return
     labels = {model._meta.label for model in created}  # these are the migrations' models
     models = apps.get_models(include_auto_created=True)
-    tables = {model._meta.db_table for model in models if _owner(model)._meta.label in labels}
+    tables = {model._meta.db_table for model in models if owner_of(model)._meta.label in labels}
     with connections[alias].schema_editor() as editor:
         for model in created:
             editor.delete_model(model)
     records.replace(alias, tables, [State.WAITING])
-
-
-def _owner(model: type[Model]) -> type[Model]:
-    owner = model._meta.auto_created  # of a many-to-many table
-    return owner if isinstance(owner, type) else model
 
 
 def describe_skipped_sql(alias: str, created: list[type[Model]]) -> str:

@@ -12,6 +12,12 @@ def is_movable(model: type[Model]) -> bool:
     return model._meta.managed and not model._meta.proxy and not model.__module__.startswith("raftlog.")
 
 
+def owner_of(model: type[Model]) -> type[Model]:
+    """Return the model whose many-to-many field has created this one, or else the model itself."""
+    owner = model._meta.auto_created
+    return owner if isinstance(owner, type) else model
+
+
 def labels_of(models: Iterable[type[Model]]) -> str:
     return ", ".join(model._meta.label for model in models)
 
