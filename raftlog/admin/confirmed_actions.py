@@ -65,7 +65,7 @@ class ConfirmedActionsAdmin(ReadOnlyAdmin):
         return {name: action for name, action in actions.items() if name in (self.actions or ())}
 
     def changelist_view(self, request: HttpRequest, extra_context: dict[str, Any] | None = None) -> HttpResponse:
-        """Replace the texts that Django translates before the template is rendered."""
+        """Show the list with an English title and selection count, which Django would otherwise translate."""
         title = capfirst(self.opts.verbose_name_plural)
         response = super().changelist_view(request, {"title": title, **(extra_context or {})})
         context = getattr(response, "context_data", None) or {}

@@ -85,6 +85,8 @@ class TransactionPort:
     def end_short_transactions(self) -> None:
         """Undo what short transactions have left in the database session.
 
+        A transaction is *short* if none of its entries changes the schema or the cluster.
+
         Called before a transaction of any other kind.
         """
 

@@ -84,8 +84,8 @@ def delay_shutdown() -> Iterator[None]:
     """Make this host's node wait for the end of a block before it stops, for at most `SHUTDOWN_TIMEOUT` seconds.
 
     A node already waits for requests, transactions and locks. Use this for other work, such as a task that calls a
-    payment provider and then saves the result, if the node and the worker get SIGTERM at the same time. It also
-    decorates a function or a coroutine function, as `@raftlog.delay_shutdown()`. It never blocks, and
+    payment provider and then saves the result, if the node and the task worker get SIGTERM at the same time. It
+    also decorates a function or a coroutine function, as `@raftlog.delay_shutdown()`. It never blocks, and
     does nothing without a node.
     """
     work = OpenWork()

@@ -58,7 +58,10 @@ class Rounds[Answer](ABC):
         self._next: _Request[Answer] | None = None
 
     def ask(self, timeout: float) -> PendingAnswer[Answer | Exception]:
-        """Return the next confirmation or error. It may never be set if the node does not answer."""
+        """Ask for a confirmation without waiting, and return the pending answer, which may turn out to be an error.
+
+        If the node does not respond, the answer may stay pending forever.
+        """
         request, is_to_send = self._join(timeout)
         if is_to_send:
             self._send(request)

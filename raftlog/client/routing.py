@@ -24,7 +24,7 @@ class GuardsModule(Protocol):
         """Prepare the transaction of such a wrapper, which has just connected."""
 
     def in_command(self, alias: str) -> AbstractContextManager[None]:
-        """Surround a command's function, which runs in a transaction on `alias`."""
+        """Mark the block as a command's function, which runs in a transaction on `alias`."""
 
     def defer_past_request(self, function: Callable[[], None]) -> bool:
         """Defer `function` until after any transaction that the part has opened around the caller.

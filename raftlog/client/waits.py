@@ -277,7 +277,10 @@ class Reporter:
         return [each for ref in self.current.valuerefs() if (each := ref())]
 
     def report(self) -> None:
-        """Send what has happened since the last report, and note the causes that the node has found."""
+        """Send the node this process's waits, conflicts and other counts since the last report.
+
+        The node answers with the cause of each wait that it can explain, which is stored on that wait.
+        """
         durations: dict[WaitEvent, list[float]] = {}
         for event, seconds in _drain(self._durations):
             durations.setdefault(event, []).append(seconds)

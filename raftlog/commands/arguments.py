@@ -38,7 +38,10 @@ def annotated_type(function: Callable[..., Any], what: str, annotation: Any, *, 
 
 
 def without_defaults(parameters: Mapping[str, inspect.Parameter], given: Mapping[str, Any]) -> dict[str, Any]:
-    """Leave out the arguments that equal their defaults, so that both ways to make a call have one digest."""
+    """Return `given` without the arguments that equal their defaults.
+
+    A call then has the same digest whether it passes a default or omits it.
+    """
     return {name: value for name, value in given.items() if not is_same(value, parameters[name].default)}
 
 

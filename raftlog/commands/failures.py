@@ -94,7 +94,7 @@ def describe(
 def report_stopped(
     name: str, kind: type[CommandFailed], what: str, stack: str, *, has_ended_leader: bool = False
 ) -> bytes:
-    """Log that the worker has ended during a call of the command `name`, and return the call's result."""
+    """Log that the command worker has ended during a call of the command `name`, and return the call's result."""
     failure = Failure(
         type_name(kind),
         f"the command {name!r} {what}",

@@ -89,7 +89,7 @@ class CommandNotSupported(PermanentError, NotInLog):
 
 
 class CommandFailed(PermanentError):
-    """The command raised an undeclared exception, or ended the worker's process. Its changes were rolled back.
+    """The command raised an undeclared exception, or ended the command worker. Its changes were rolled back.
 
     `type_name` and `text` are the class name and message of the original exception. `traceback` is that exception's
     formatted traceback from the command's function onwards, which is also shown as the cause of this exception."""

@@ -129,7 +129,10 @@ class HostProposer(Proposer):
     # ports.Proposer
 
     def propose(self, payloads: list[bytes], timeout: float, done: Done) -> None:
-        """See ports.Proposer. Raises NodeUnavailable or Overloaded, in which case nothing was sent."""
+        """Propose payloads, without waiting for their outcomes.
+
+        See ports.Proposer. Raises NodeUnavailable or Overloaded, in which case nothing was sent.
+        """
         with self._changed:
             node = self._node
             if node is not None:
@@ -146,7 +149,10 @@ class HostProposer(Proposer):
             self._become_for(Queued(payloads, clock.monotonic() + timeout, done))
 
     def may_block(self) -> bool:
-        """See ports.Proposer."""
+        """Return whether a call would first have to wait for a connection.
+
+        See ports.Proposer.
+        """
         return self._supervisor is None and self._client.may_block()
 
     def is_alone(self) -> bool:
@@ -154,29 +160,44 @@ class HostProposer(Proposer):
         return is_marked(self.settings.data_dir, ALONE) or self.would_create_cluster()
 
     def would_create_cluster(self) -> bool:
-        """See ports.Proposer."""
+        """Return whether the first proposal would create a new cluster with only this node.
+
+        See ports.Proposer.
+        """
         settings = self.settings
         return settings.members.keys() == {settings.node_id} and not (settings.data_dir / METADATA).exists()
 
     def is_being_applied(self, key: bytes, timeout: float) -> bool:
-        """See ports.Proposer."""
+        """Return whether the proposal `key` is committed, and the node is progressing towards its entry.
+
+        See ports.Proposer.
+        """
         with self._changed:
             node = self._node
         return (node.service if node is not None else self._client).is_being_applied(key, timeout)
 
     def watch_hooks(self, key: bytes, timeout: float, done: Callable[[], None]) -> None:
-        """See ports.Proposer."""
+        """Ask to be told when the hooks of the committed call `key` have ended.
+
+        See ports.Proposer.
+        """
         if self._hook_waiters is not None and self._client.may_block():
             self._hook_waiters.add(key, done)
         else:
             self._client.watch_hooks(key, timeout, done)
 
     def note_hooks_ended(self, key: bytes) -> None:
-        """See ports.Proposer. The worker of a node in this process tells that node directly."""
+        """Tell the caller of the call `key` that its hooks have ended.
+
+        See ports.Proposer. The command worker of a node in this process tells that node directly.
+        """
         self._client.note_hooks_ended(key)
 
     def read(self, timeout: float, done: ReadDone, *, accepts_lease: bool = False) -> None:
-        """See ports.Proposer. Raises NodeUnavailable."""
+        """Ask for an index that is safe to read at, without waiting for the answer.
+
+        See ports.Proposer. Raises NodeUnavailable.
+        """
         with self._changed:
             is_away = self._supervisor is None
         if is_away and self._is_for_raft_run():
@@ -193,7 +214,10 @@ class HostProposer(Proposer):
         self._become_for(Queued([], deadline, arrived, lambda error: done(0, str(error))))
 
     def confirm_primary(self, timeout: float, done: ReadDone) -> None:
-        """See ports.Proposer. Without `raft run` this states no epoch, which is always safe. Raises NodeUnavailable."""
+        """Ask for the epoch in which the leader is PostgreSQL's primary.
+
+        See ports.Proposer. Without `raft run` this states no epoch, which is always safe. Raises NodeUnavailable.
+        """
         with self._changed:
             is_away = self._supervisor is None
         if is_away and self._is_for_raft_run():
@@ -202,7 +226,10 @@ class HostProposer(Proposer):
             done(0, "")
 
     def cluster_time(self, timeout: float) -> int:
-        """See ports.Proposer."""
+        """Return the node's estimate of the cluster's time, in microseconds since the epoch.
+
+        See ports.Proposer.
+        """
         use = object()
         try:
             return self._service_for(use, timeout).cluster_time(timeout)
@@ -210,7 +237,10 @@ class HostProposer(Proposer):
             self._write_lock_is_over(use)
 
     def read_lease(self) -> ReadLease | None:
-        """See ports.Proposer. A node in this process is too short-lived to need one."""
+        """Return this host's read lease, if it holds one now.
+
+        See ports.Proposer. A node in this process is too short-lived to need one.
+        """
         return self._client.read_lease()
 
     def _read_here_or_away(self, timeout: float, done: ReadDone) -> None:
@@ -228,7 +258,10 @@ class HostProposer(Proposer):
             self._client.read(timeout, done)
 
     def claim_write_lock(self, claim: WriteLockClaim) -> ClaimAnswer:
-        """See ports.Proposer. While this process holds the lock, it remains the node."""
+        """Wait for the cluster's write lock, or renew it.
+
+        See ports.Proposer. While this process holds the lock, it remains the node.
+        """
         with self._changed:
             if claim.key not in self._write_locks:  # or threads that take turns would keep other processes out
                 self._changed.wait_for(lambda: not self._gives_way or self._node is None, claim.timeout)
@@ -242,7 +275,10 @@ class HostProposer(Proposer):
         return answer
 
     def allocate_keys(self, key_request: KeyRequest, timeout: float) -> AllocatedKeys | None:
-        """See ports.Proposer."""
+        """Wait for keys from the leader's sequence, or return None on timeout.
+
+        See ports.Proposer.
+        """
         use = object()
         try:
             return self._service_for(use, timeout).allocate_keys(key_request, timeout)
@@ -250,7 +286,10 @@ class HostProposer(Proposer):
             self._write_lock_is_over(use)
 
     def check_space(self, space: RequiredSpace) -> str:
-        """See ports.Proposer. Raises NodeUnavailable or RequestFailed."""
+        """Return why this host or a majority lacks the disk space, or "".
+
+        See ports.Proposer. Raises NodeUnavailable or RequestFailed.
+        """
         use, timeout = object(), self.settings.proposal_timeout
         try:
             service = self._service_for(use, timeout)

@@ -29,7 +29,10 @@ def allowed(default: float) -> float:
 
 
 def enter(seconds: float = math.inf) -> None:
-    """Begin a block. A thread that never calls leave() keeps the limit until it ends."""
+    """Allow this thread's or task's reads to be up to `seconds` stale, until the matching leave().
+
+    A thread that never calls leave() keeps the limit until it ends.
+    """
     _innermost.set(_Block(seconds, _innermost.get()))
 
 

@@ -70,7 +70,10 @@ def read_applied(connection: Any) -> Applied:
 
 
 def write_applied(cursor: Any, before: Applied, after: Applied, versions: bytes) -> None:
-    """Write the row in the entries' transaction. Raises ApplyStopped if the row is not at `before`."""
+    """Update the apply metadata row from `before` to `after`, in the transaction that applies the entries.
+
+    Raises ApplyStopped if the row's applied index is not that of `before`.
+    """
     cursor.execute(
         "UPDATE raftlog_appliedindex SET cluster_id = %s, applied_index = %s, applied_term = %s, log_time = %s,"
         " fingerprint = %s, sessions = %s, feature_version = %s,"

@@ -141,7 +141,7 @@ class ChangeCollector:
                 self.add(INSERT, table_schema, [new_key])
 
     def captured(self, table_schema: TableSchema, changes: RowChanges) -> None:
-        """Add changes in the form that capture gives."""
+        """Add the keys of a table's captured row changes and, for an UPDATE, the columns that changed."""
         if changes.operation != UPDATE:
             self.add(changes.operation, table_schema, table_schema.keys_of(changes.old or changes.new))
             return

@@ -34,7 +34,7 @@ class CommandMiddleware(ABC):
 
     @abstractmethod
     def wrap(self, value: Any, context: CommandContext) -> AbstractContextManager[object]:
-        """Return a context manager in which the worker runs the function, inside the call's savepoint.
+        """Return a context manager in which the command worker runs the function, inside the call's savepoint.
 
         The context manager must undo its changes to the thread and the process, also after an exception. If it raises,
         the call fails. It cannot suppress an exception. Like the function, it may run more than once for a call.

@@ -42,7 +42,7 @@ def next_time(records: Mapping[str, Schedule], schedules: Schedules) -> float:
 
 
 def advance_request(schedules: Schedules) -> Call:
-    """Return the call that asks the worker to run advance().
+    """Return the call that asks the command worker to run advance().
 
     It carries the node's schedules, so that the node and the worker cannot disagree.
     """

@@ -87,8 +87,8 @@ class Change:
         rows: The changed rows of the requested tables, in the order in which they changed.
         command: The name of the command, or `""` for a transaction.
         from_here: Whether this process made the change. This does not mean that the process has sent `post_save`, which
-            `update()` and raw SQL do not. A command's changes are made by the leader's worker, and not by the command's
-            caller.
+            `update()` and raw SQL do not. A command's changes are made by the leader's command worker, and not by the
+            command's caller.
         entry_index: The index of the entry, which calls that have committed together share. After a restore, a
             recovery or an adoption, the feed's indexes are far higher than the log's.
     """

@@ -55,7 +55,7 @@ class LocalWaiters:
 
     @contextmanager
     def joining(self) -> Iterator[PendingAnswer[bool] | None]:
-        """Surround a waiter's first request, so that at most JOINING of those are sent at once.
+        """Wrap a waiter's first request, so that at most JOINING of those are sent at once.
 
         Yields the end of an earlier request to wait for, or None.
         """

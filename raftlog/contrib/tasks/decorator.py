@@ -66,10 +66,10 @@ def repeatable(
     on_exhausted: Command[..., Any] | str | None = None,
     give_up_on: Collection[type[Exception]] = (),
 ) -> Any:
-    """Mark a task as safe to repeat, so that it is retried if it fails or its worker dies. Put this below `@task`.
+    """Mark a task as safe to repeat, so it is retried if it fails or its task worker dies. Put this below `@task`.
 
     Other Parameters:
-        attempts (int): How often a worker may start the task.
+        attempts (int): How often a task worker may start the task.
         time_limit (float | timedelta): Seconds after which an attempt is interrupted and fails, and its programs are
             killed.
         on_exhausted (Command | str | None): A command, or its name, to run once with the task's arguments after the

@@ -20,7 +20,7 @@ def run_tasks() -> list[Any]:
 
 
 def next_due_time() -> datetime | None:
-    """Return when a task is next due to be run, retried or settled, or None if none is."""
+    """Return when a task is next due to be run, retried or passed to its `on_exhausted`, or None if none is."""
     tasks = task_model().objects
     if tasks.ready().exists():  # a task without a `run_after` has one in the far future
         return datetime.now(UTC)  # a naive time would be ambiguous in the hour that daylight saving time repeats
@@ -32,7 +32,7 @@ def next_due_time() -> datetime | None:
 
 
 def run_due_work() -> None:
-    """Run the due tasks. At a full minute, first retry or settle the unfinished ones."""
+    """Run the due tasks. At a full minute, first retry the unfinished ones, or schedule their `on_exhausted`."""
     from raftlog.contrib.tasks.commands import retry_tasks  # noqa: PLC0415
 
     now = timezone.now()

@@ -328,7 +328,10 @@ class Comparison(Component):
             self.undecided = Problem(WarningCode.FAILED_ENTRY, text)
 
     def _note_failure(self, held: Held, silent: list[str]) -> None:
-        """Report that a held entry's failure is final. A `silent` peer may have applied and acknowledged the entry."""
+        """Log that an entry has failed on a majority of the hosts, so that its failure is final.
+
+        If some peers are `silent`, also record the entry as a lost write, because they may have acknowledged it.
+        """
         if self._failed_index == held.index or not held.cause.is_refusal:
             return
         self._failed_index = held.index

@@ -61,7 +61,7 @@ class _OwnServer:
 
     @property
     def of_this_thread(self) -> _OwnServer:
-        """This object itself.
+        """The proposer of the calling thread's host, which is always this object.
 
         The wrapped server would return itself instead, and its callers would then bypass claim_write_lock() below.
         """

@@ -8,7 +8,10 @@ from raftlog.raft.consensus.configuration import Configuration
 
 
 def past_changes(configurations: Sequence[tuple[int, Configuration]]) -> Iterator[PastChange]:
-    """Yield the changes from the oldest on. `configurations` have their indexes."""
+    """Yield the membership changes and leadership transfers that a series of configurations shows, oldest first.
+
+    Each item of `configurations` is a log index and the configuration that its entry holds.
+    """
     for (_, before), (index, after) in pairwise([(0, Configuration()), *configurations]):
         if before.cluster_id != after.cluster_id:
             yield PastChange(index, _beginning(after), "", after.changed_at)

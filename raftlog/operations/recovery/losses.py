@@ -100,7 +100,7 @@ def _not_compared(alias: str, error: DjangoDatabaseError) -> Loss:
 
 
 def _inspect(alias: str) -> Found:
-    """Return the result of inspect_database() without the migrations table, which every migrated database has."""
+    """Return the database's tables and log position, without the migrations table that any migrated database has."""
     found = inspect_database(alias)
     return found._replace(
         tables=[(schema, name) for schema, name in found.tables if name != MigrationRecorder.Migration._meta.db_table]

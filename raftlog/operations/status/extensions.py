@@ -22,7 +22,7 @@ class SummaryModule(Protocol):
         """Return the part's item of `report.parts`, from what the members have reported."""
 
     def sentences(self, report: ClusterReport, now: float) -> Iterable[str]:
-        """Describe that item. `now` is a Unix time."""
+        """Return the status's sentences about the part's item of `report.parts`. `now` is a Unix time."""
 
 
 PART_STATUS: Final = ExtensionPoint[StatusModule]("status")

@@ -31,14 +31,14 @@ class Extension:
     _needed_at: float = 0.0
 
     def at(self, now: float) -> float:
-        """Return the extension in seconds at the time `now`, from 0 to MAX_EXTENSION."""
+        """Return the seconds to add to a timeout at the time `now`, from 0 to MAX_EXTENSION."""
         if not self._seconds:
             return 0.0
         halvings = max(int((now - self._needed_at) / HALF_LIFE), 0)
         return self._seconds / (1 << halvings) if halvings < HALVINGS else 0.0
 
     def for_slow_disks(self, now: float) -> float:
-        """Return the extension in seconds if a slow disk has caused it, and otherwise 0."""
+        """Return the seconds to add to a timeout at the time `now`, from 0 to MAX_EXTENSION."""
         return self.at(now) if self.cause is Cause.SLOW_DISK else 0.0
 
     def require(self, seconds: float, cause: Cause, now: float) -> None:

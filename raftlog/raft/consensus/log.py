@@ -175,7 +175,7 @@ class RaftLog:
         return index < self.base.index or (index <= self.last_index and self.term_at(index) == term)
 
     def base_at(self, index: int) -> LogBase:
-        """Return the base of a log, or of a snapshot, that begins after `index`: base.index <= index <= last_index.
+        """Return the base of a log or snapshot that begins after `index`, which must be from base.index to last_index.
 
         If the entry at `index` is no longer in memory, a later entry's log time is used, since log time may jump ahead
         but must not decrease. Raises IndexError.

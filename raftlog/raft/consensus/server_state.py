@@ -409,7 +409,7 @@ class ServerState:
         return max(self.extension.at(self.latest_now), progress.extension.at(self.latest_now))
 
     def timeout_for(self, progress: Progress) -> float:
-        """Return the election timeout, extended as for a wait for this follower."""
+        """Return how long to wait for this follower: the election timeout, plus the extension for observed delays."""
         return self.settings.election_timeout + self.extension_for(progress)
 
     def catch_up_timeout_for(self, progress: Progress) -> float:

@@ -260,7 +260,7 @@ class Claims:
 
     @property
     def next_deadline(self) -> float:
-        """When take_ready() is due."""
+        """Return the time at which take_ready() may next have a wait or a lock to end, or inf."""
         deadline = inf
         for each in self.open.values():
             deadline = min(deadline, each.deadline, each.locked_at if each.blocker and each.waiting else inf)

@@ -67,7 +67,7 @@ class LeasePublisher:
         self.publish(self._raft.latest_now)
 
     def publish(self, now: float) -> None:
-        """Write the current lease to the page, if it has changed.
+        """Write the current read lease to the memory page that the host's processes share, if it has changed.
 
         Call this before anything is sent that acknowledges or commits an entry, or gives up the lease.
         """

@@ -117,7 +117,10 @@ class Proposals:
         return key in self.waiters or key in self.responses
 
     def may_extend_group(self) -> bool:
-        """Return whether nothing that this leader knows of waits for the worker's group, except more of its calls."""
+        """Return whether the command worker may add more calls to its group.
+
+        It may if this leader knows of nothing that waits for the group, except more calls.
+        """
         held_back = [payload for each in self._locks.held_back for payload in each.payloads]
         if self._locks.waiting or not all(map(self._is_call, held_back)):
             return False

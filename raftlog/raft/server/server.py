@@ -207,7 +207,10 @@ class RaftServer(ports.Proposer):
                 state.role_changed.wait_until(now + DRAIN_INTERVAL)
 
     def _release_lease(self, deadline: float) -> None:
-        """Wait until the leader has heard of the release, or commits would wait for the lease. Monitor: takes it."""
+        """Give up this host's read lease, and wait until the leader knows that, or until `deadline`.
+
+        Commits would otherwise wait for the lease to expire. Monitor: takes it.
+        """
         state = self.state
         with state.monitor:
             state.lease.give_up()
@@ -263,7 +266,7 @@ class RaftServer(ports.Proposer):
             self.failed.set()
 
     def note_address(self, node_id: str, address: str) -> None:
-        """See Raft.note_address(). Monitor: takes it."""
+        """Record that a member was reached at `address`, and reports it as its own. Monitor: takes it."""
         self.state.call_locked(lambda raft, now: raft.note_address(node_id, address))
 
     def read_entry(self, index: int) -> bytes | None:
@@ -320,7 +323,7 @@ class RaftServer(ports.Proposer):
             peer.retry_now()
 
     def reconnect(self, peer_id: str) -> None:
-        """See Peer.reconnect(). Monitor: takes it."""
+        """Reconnect to a peer at once, because another process may now be at its address. Monitor: takes it."""
         if (peer := self.peers.get(peer_id)) is not None:
             peer.reconnect()
 
@@ -399,7 +402,10 @@ class RaftServer(ports.Proposer):
         return good
 
     def is_being_applied(self, key: bytes, timeout: float = 0.0) -> bool:
-        """See ports.Proposer. Monitor: takes it."""
+        """Return whether the proposal `key` is committed, and the node is progressing towards its entry.
+
+        See ports.Proposer. Monitor: takes it.
+        """
         state = self.state
         with state.monitor:
             if key == ports.LONG_ENTRY:
@@ -410,11 +416,17 @@ class RaftServer(ports.Proposer):
         return is_committed and self._is_applying()
 
     def watch_hooks(self, key: bytes, timeout: float, done: Callable[[], None]) -> None:
-        """See ports.Proposer. Monitor: not needed."""
+        """Ask to be told when the hooks of the committed call `key` have ended.
+
+        See ports.Proposer. Monitor: not needed.
+        """
         self.state.hook_waiters.add(key, done)
 
     def note_hooks_ended(self, key: bytes) -> None:
-        """See ports.Proposer. Monitor: takes it."""
+        """Tell the caller of the call `key` that its hooks have ended.
+
+        See ports.Proposer. Monitor: takes it.
+        """
         self.state.note_hooks_ended(key)
 
     def read(self, timeout: float, done: ReadDone, *, accepts_lease: bool = False) -> None:
@@ -439,11 +451,17 @@ class RaftServer(ports.Proposer):
         self.state.read(deadline, done, accepts_lease=accepts_lease, is_for_primary=is_for_primary)
 
     def cluster_time(self, timeout: float) -> int:
-        """See ports.Proposer. Monitor: takes it."""
+        """Return the node's estimate of the cluster's time, in microseconds since the epoch.
+
+        See ports.Proposer. Monitor: takes it.
+        """
         return self.state.cluster_time()
 
     def read_lease(self) -> ReadLease | None:
-        """See ports.Proposer. Monitor: not needed."""
+        """Return this host's read lease, if it holds one now.
+
+        See ports.Proposer. Monitor: not needed.
+        """
         return self.state.lease.page.read()
 
     def share_lease(self) -> int:
@@ -460,7 +478,10 @@ class RaftServer(ports.Proposer):
         return descriptor
 
     def claim_write_lock(self, claim: WriteLockClaim) -> ClaimAnswer:
-        """See ports.Proposer. Monitor: takes it."""
+        """Wait for the cluster's write lock, or renew it.
+
+        See ports.Proposer. Monitor: takes it.
+        """
         answer: Future[ClaimAnswer] = Future()
         self.state.claim_write_lock(claim, answer.set_result, lambda: True)
         return answer.result()
@@ -469,11 +490,17 @@ class RaftServer(ports.Proposer):
         self.state.release_write_lock(key)
 
     def allocate_keys(self, key_request: KeyRequest, timeout: float) -> AllocatedKeys | None:
-        """See ports.Proposer. Monitor: takes it."""
+        """Wait for keys from the leader's sequence, or return None on timeout.
+
+        See ports.Proposer. Monitor: takes it.
+        """
         answer: Future[AllocatedKeys | None] = Future()
         self.state.allocate_keys(key_request, timeout, answer.set_result)
         return answer.result()
 
     def check_space(self, space: ports.RequiredSpace) -> str:
-        """See ports.Proposer. Monitor: must not be held."""
+        """Return why this host or a majority lacks the disk space, or "".
+
+        See ports.Proposer. Monitor: must not be held.
+        """
         return self.space_check(space)

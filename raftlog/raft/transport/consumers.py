@@ -272,7 +272,10 @@ class PeerConsumer(RaftConsumer):
         return Outbox(MAX_REPLIES, flush, self.refuse)
 
     def on_arrival(self, messages: Sequence[PeerMessage], arrived_at: float) -> None:
-        """Count heartbeats now, because the service thread may be waiting for the disk (rule: one disk writer)."""
+        """Record when the messages arrived, before the service thread handles them.
+
+        That thread may be waiting for the disk, and the peer must not seem silent meanwhile (rule: one disk writer).
+        """
         check_ends(messages, self.peer, self.inbound.identity.node_id)
         for message in messages:
             self.inbound.service.state.arrived(message, arrived_at)

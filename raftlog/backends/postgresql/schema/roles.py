@@ -150,7 +150,10 @@ def read_roles(connection: psycopg.Connection[Any], project_role: str) -> Server
 
 
 def survey(log: TransactionLog) -> Servers:
-    """Describe the servers of all members (role_survey.py)."""
+    """Return a description of the roles on each member's PostgreSQL server, by node ID (role_survey.py).
+
+    If the request fails, the result has only this node, with None.
+    """
     settings = current_settings()
     try:
         if not is_listening(settings) and not log.read_index():  # a single host needs no running node

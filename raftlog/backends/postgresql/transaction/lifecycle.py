@@ -325,7 +325,10 @@ class Transaction(BaseTransaction):
     # Commit
 
     def prepare_with(self, send: SendWithEnding, checks: Sequence[str]) -> FinalState:
-        """Have `send` append the statements that prepare a single write to the write's message, after `checks`."""
+        """Prepare a transaction of a single write in the same message as that write.
+
+        `send` sends the write, followed by `checks` and the statements that prepare the transaction.
+        """
         self.current.effects.may_write = True
         self.current.effects.has_write_statement = True
         return self._start_commit().prepare_with(send, checks)

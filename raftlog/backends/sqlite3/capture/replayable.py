@@ -48,7 +48,10 @@ class _Function(NamedTuple):
 
 
 def as_replay(cursor: sqlite3.Cursor, schema: Schema, sql: str, parameters: Any, table: str) -> Replay | None:
-    """Return the statement as a step without its proof, or None if the statement's rows must be replicated instead."""
+    """Return the statement as a step that every host can run, or None if its rows must be replicated instead.
+
+    The step does not have its proof yet.
+    """
     words = Words(sqlite_tokens(sql))
     target = schema.find(table)
     if target is None or target.resolves:

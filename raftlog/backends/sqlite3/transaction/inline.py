@@ -31,7 +31,10 @@ class InlineTransaction(Transaction):
         return True
 
     def _commit_changes(self, *, is_single_statement: bool) -> None:
-        """Commit through the log, unless the entry would lack rows because a TestCase has run COMMIT itself."""
+        """Commit the changes through the log, or only locally if the entry would lack some of the rows.
+
+        It would lack them if a TestCase has run COMMIT itself.
+        """
         if self.has_exempt_rows:
             self.commit_locally()
         else:

@@ -30,10 +30,12 @@ def avoid_joins(are_apart: AreApart) -> None:
 
 
 def surround_forms(manager: Manager, of_deletion: Manager) -> None:
-    """Surround the views in which the admin saves or deletes objects in a transaction of its own. Call this once.
+    """Patch the admin's views that save or delete objects, so that each runs inside the context manager `manager`.
+
+    These are the views in which Django opens a transaction of its own. Call this once.
 
     Args:
-        of_deletion: Surrounds the confirmed action "Delete selected", in which only QuerySet.delete() is atomic.
+        of_deletion: Used instead for the confirmed action "Delete selected", where only QuerySet.delete() is atomic.
     """
     ModelAdmin.changeform_view = _surrounded(ModelAdmin.changeform_view, manager)  # type: ignore[method-assign]
     ModelAdmin.delete_view = _surrounded(ModelAdmin.delete_view, manager)  # type: ignore[method-assign]

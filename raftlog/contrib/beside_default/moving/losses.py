@@ -114,7 +114,10 @@ class _Comparison:
         return declared.is_declared(old, model, self._source.alias)
 
     def _can_compare(self, old: Definition, model: type[Model]) -> bool:
-        """Return whether a new table would show this definition. Each engine has its own for a field's column."""
+        """Return whether this definition of the old table can be compared with those of the new table.
+
+        It cannot if it is one that each engine writes in its own way, such as a column's identity or serial default.
+        """
         if old.kind == "identity of the column" or declared.is_serial(old, declared.field_of(old, model)):
             return False
         if self._is_one_engine or old.kind in _KEYS:

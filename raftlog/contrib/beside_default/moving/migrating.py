@@ -28,7 +28,7 @@ from raftlog.sql.writes import may_write
 
 @contextmanager
 def around_migrate() -> Iterator[None]:
-    """Surround `migrate` for one database, and prepare the moves that its router calls for.
+    """Wrap `migrate` for one database, and prepare the moves that its router calls for.
 
     The receivers of post_migrate are inside the block, so their rows count as those of migrations.
     """
@@ -104,7 +104,7 @@ def _creates_table(migration: Migration, alias: str) -> bool:
 def _preparing(
     direction: MoveDirection, old: list[type[Model]], migrated: Apps, stream: TextIO | None
 ) -> Iterator[None]:
-    """Surround a run of `migrate`, which marks and creates the new tables of the models that have an old one."""
+    """Wrap a run of `migrate`, which marks and creates the new tables of the models that have an old one."""
     alias = direction.target.alias
     # On a new database, the migrations create every table, and no process can be using it yet.
     existing = {model._meta.label_lower for model in migrated.get_models(include_auto_created=True)}

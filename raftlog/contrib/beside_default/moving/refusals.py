@@ -126,7 +126,10 @@ def _dependents_on_sqlite(alias: str) -> list[tuple[Any, ...]]:
 
 
 def of_cascades(direction: MoveDirection, replaced: Collection[type[Model]]) -> Iterator[str]:
-    """Name the models to which the database would cascade when the move deletes the rows of migrations."""
+    """Yield a refusal for each other model whose rows the move would change through a database-level `on_delete`.
+
+    That can happen when the move deletes the rows that data migrations have put in the `replaced` models' tables.
+    """
     for model in replaced:
         for relation in model._meta.get_fields(include_hidden=True):
             child: Any = relation.related_model

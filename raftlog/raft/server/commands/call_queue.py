@@ -151,14 +151,14 @@ class CallQueue:
         lane.length += 1
 
     def note_write(self, now: float) -> None:
-        """Record that a SQLite transaction was appended, which competes with the worker for the write lock."""
+        """Record that a SQLite transaction was appended, which competes with the command worker for the write lock."""
         if not self._batch:
             self._lanes.slow_pause.note_other_work(now)
 
     # The next batch
 
     def take(self, now: float) -> list[Call]:
-        """Return the calls for the worker's next batch, if any. They stay in the queue."""
+        """Return the calls for the command worker's next batch, if any. They stay in the queue."""
         for key in [key for key, each in self._calls.items() if each.call.deadline <= now]:
             self._remove(key, "expired")
         batch: list[Call] = []
