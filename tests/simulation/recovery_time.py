@@ -105,7 +105,7 @@ FAULTS: Final = (
 def check_recovery_time(simulation: Simulation) -> None:
     """The cluster must have settled. Raises Violation."""
     # An earlier fault may have scheduled a cut, or the end of one, which would also end a part of this outage.
-    simulation.run_until(lambda: False, EARLIER_FAULTS_END)
+    simulation.run_for(EARLIER_FAULTS_END)
     simulation.network.heal()
     leader = simulation.leader()
     if leader is None or not simulation.tolerates(simulation.safety.configuration, without=leader):

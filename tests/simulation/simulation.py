@@ -369,6 +369,11 @@ class Simulation:
         while not is_done() and self.now <= deadline:
             self._next()
 
+    def run_for(self, seconds: float) -> None:
+        ends_at = self.now + seconds
+        self.after(seconds, lambda: None)  # a single idle voter has no events of its own
+        self.run_until(lambda: self.now >= ends_at, seconds)
+
     def _run_with_faults(self) -> None:
         faults, scale = deque(self.faults), self.profile.steps_per_event
         while self.step < self.options.events * scale:
