@@ -25,7 +25,7 @@ def _resent_call_runs_again() -> list[Patch]:
         self._calls = calls.calls
 
     original, sessions = Dispatcher._admit_group, SimpleNamespace(lookup=lambda *arguments: None)
-    return [(group, "read_sessions", lambda _: nullcontext(sessions)), (Dispatcher, "_admit_group", admit_group)]
+    return [(group, "read_sessions", lambda *_: nullcontext(sessions)), (Dispatcher, "_admit_group", admit_group)]
 
 
 @mutation("resent-call-not-proposed", "a call that a leader may have run is reported as not proposed", workload="sql")
