@@ -254,14 +254,13 @@ def _leader_counts_unsynced() -> list[Patch]:
 
 @mutation("stale-sync-accepted", "a sync of entries that were truncated meanwhile counts for those in their place")
 def _stale_sync_accepted() -> list[Patch]:
-    def receive(self: SimulatedNode, message: Any) -> None:
-        handle = self.state.handle_answers if isinstance(message, AppendEntriesResponse) else None
-        if handle is None and isinstance(message, AppendEntries):
+    def receive(self: SimulatedNode, *messages: Any) -> None:
+        if isinstance(messages[0], AppendEntries):
             busy, self.state.log_writer_busy = self.state.log_writer_busy, False
-            self.state.handle_requests(message.sender, [message], self._reply)
+            self.state.handle_requests(messages[0].sender, messages, self._reply)
             self.state.log_writer_busy = busy
         else:
-            original(self, message)
+            original(self, *messages)
 
     def stable_to(self: RaftLog, index: int, term: int) -> bool:
         index = min(index, self.last_index)

@@ -17,6 +17,11 @@ def test_every_mutation_has_a_recorded_seed_below_the_limit():
     assert all(entry["seed"] < MAX_SEEDS for entry in recorded().values())
 
 
+def test_no_mutation_is_found_only_because_its_patch_no_longer_fits_the_code():
+    misfits = ("no exception (TypeError)", "no exception (AttributeError)")
+    assert [name for name, entry in recorded().items() if entry["invariant"] in misfits] == []
+
+
 @cache
 def violation_without_mutation(options):
     """Many mutations are found at the same seed."""
