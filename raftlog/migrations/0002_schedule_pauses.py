@@ -82,10 +82,7 @@ def add_columns(app_label: str, schema_editor: BaseDatabaseSchemaEditor, complet
 
 
 def keep_suspensions(app_label: str, alias: str, state: ProjectState) -> None:
-    """Set `paused_at` on each schedule that is suspended, which until now only its failed call showed.
-
-    Without `paused_at`, the schedule would run again and end the next leader.
-    """
+    """Only its failed call showed that a schedule was suspended. Without `paused_at`, it would end the next leader."""
     calls = state.apps.get_model(app_label, "ScheduledCall").objects.using(alias)
     schedules = state.apps.get_model(app_label, "Schedule").objects.using(alias)
     failed = calls.filter(due_at__isnull=False, failed_at__gt=0).values_list("command", "failed_at", "failure")
