@@ -4,6 +4,7 @@ import pytest
 
 from tests.admin.log_pages import pages, register  # noqa: F401
 from tests.admin.office_site import site  # noqa: F401
+from tests.admin.outage_site import outage  # noqa: F401
 
 
 @pytest.fixture

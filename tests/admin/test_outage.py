@@ -1,39 +1,15 @@
 """Without a majority, the admin's 503 comes quickly, and tells only the staff why."""
 
-from types import SimpleNamespace
-
 import msgspec
 import pytest
-from django.contrib.admin import AdminSite
 from django.contrib.auth.models import AnonymousUser, User
-from django.urls import path, resolve
 
 from raftlog.client.effects import SHORT_TIMEOUT, Effects, timeout
 from raftlog.exceptions import ReadNotConfirmed
 from raftlog.middleware.unavailable import unavailable, watch
 from raftlog.operations.status.report import NodeStatus
+from tests.admin.outage_site import ALONE, request_for
 from tests.operations.status import reports
-
-ALONE = reports.status("a", leader_id="")
-urlpatterns = []
-
-
-@pytest.fixture
-def outage(with_admin, settings, monkeypatch):
-    from raftlog.admin import outage
-
-    unserved, site = AdminSite("office"), AdminSite("office")
-    unserved.register(User)
-    monkeypatch.setitem(globals(), "urlpatterns", [path("office/", site.urls), path("shop/", print)])
-    settings.ROOT_URLCONF, settings.STATIC_URL = __name__, "/static/"
-    monkeypatch.setattr(outage, "report_of_cluster", lambda: reports.report_of(reports.settings(), a=ALONE))
-    return SimpleNamespace(module=outage, sites=(unserved, site))
-
-
-def request_for(rf, url, user):
-    request = rf.get(url, headers={"accept": "text/html"})
-    request.resolver_match, request.user = resolve(url), user
-    return request
 
 
 @pytest.mark.parametrize(

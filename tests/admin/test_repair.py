@@ -8,10 +8,8 @@ from raftlog.exceptions import ReadNotConfirmed
 from raftlog.middleware.unavailable import unavailable
 from raftlog.node.divergence.compare import REPAIR_ADVICE
 from tests.admin.log_pages import text_of
-from tests.admin.test_outage import outage, request_for
+from tests.admin.outage_site import request_for
 from tests.operations.status.reports import report_of, settings, status
-
-__all__ = ["outage"]  # the fixture
 
 # As the nodes of every release word it.
 VERDICT = (
