@@ -390,7 +390,8 @@ def test_the_log_is_worded_and_filtered_and_leads_to_the_changed_object(browser,
     tab.page.click(".rl-key a")
     assert tab.page.input_value("#id_name") == "Ada"
     tab.page.goto(f"{tab.address}/admin/raftlog/cluster/log/?q=(A|a)da")
-    assert "Nothing matches" in tab.text("#content")  # the search is for text: as a pattern it would find Ada
+    # The search is for text: as a pattern it would find Ada. On a busy machine, it takes several requests.
+    tab.wait_for_text("#content", "Nothing matches")
     tab.open("commands")  # on a follower, so the durations are the leader's
     assert re.search(r"raises NotEnoughMoney 1 1 0 [\d.]+–[\d.]+ m?s", tab.text("tr:has-text('bank.transfer')"))
     tab.page.click("a.rl-count-expected")
