@@ -421,6 +421,8 @@ class Simulation:
                 self.after(0.05, partial(self.restart, node))
 
     def _converge(self) -> None:
+        # A node notices that it was paused only when it runs again, which heal() has just allowed.
+        self.run_until(lambda: all(node.is_free for node in self.nodes_in_order if node.is_up), LIVENESS_BOUND)
         # The faults may have extended the wait for an election, and then that for a lost message.
         extensions = [node.raft.extension.at(node.local_now()) for node in self.nodes_in_order if node.is_up]
         bound = LIVENESS_BOUND + 2 * max(extensions, default=0.0)
