@@ -421,6 +421,7 @@ class Simulation:
                 self.after(0.05, partial(self.restart, node))
 
     def _converge(self) -> None:
+        healed_at = self.now
         # A node notices that it was paused only when it runs again, which heal() has just allowed.
         self.run_until(lambda: all(node.is_free for node in self.nodes_in_order if node.is_up), LIVENESS_BOUND)
         # The faults may have extended the wait for an election, and then that for a lost message.
@@ -428,7 +429,7 @@ class Simulation:
         bound = LIVENESS_BOUND + 2 * max(extensions, default=0.0)
         if self.profile.learners:
             bound += self.profile.removed_after * max(node.settings.election_timeout for node in self.permanent_nodes)
-        deadline = self.now + bound
+        deadline = healed_at + bound
         check_at = self.now
         while not (self.now >= check_at and self._is_settled()):
             if self.now >= check_at:
