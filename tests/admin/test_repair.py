@@ -12,20 +12,20 @@ from tests.admin.outage_site import request_for
 from tests.operations.status.reports import report_of, settings, status
 
 # As the nodes of every release word it.
-VERDICT = (
+DIVERGENCE_MESSAGE = (
     "this node's database has diverged since or before entry 7: row 1 of table bank_account differs in balance. "
     f"It refuses linearizable reads and proposals. {REPAIR_ADVICE.format(node_id='c')}"
 )
 DIVERGED = status(
     "c",
     problems=[
-        {"code": "diverged", "text": VERDICT},
+        {"code": "diverged", "text": DIVERGENCE_MESSAGE},
         {"code": "apply_fails", "text": "nothing more is applied to a database that has diverged"},
     ],
 )
 
 
-def report_with(c=None, here="a", remembered=VERDICT):
+def report_with(c=None, here="a", remembered=DIVERGENCE_MESSAGE):
     warnings = [{"code": "may_differ", "text": f"c: {remembered}", "fields": {"peer": "c"}}]
     peers = {"a": status("a", warnings=warnings), "b": status("b", role="leader", warnings=warnings)}
     return report_of(settings(NODE_ID=here), **peers, **({"c": c} if c else {}))
@@ -60,7 +60,7 @@ def test_the_diverged_node_has_its_state_and_the_remaining_steps(page, c, steps,
     assert f"c ws://h:3 voter {state} 0 –" in page("members", report)
 
 
-def test_a_verdict_that_only_the_peers_still_remember_ends_with_the_restart():
+def test_a_divergence_that_only_the_peers_still_remember_ends_with_the_restart():
     assert report_with(status("c")).conditions == []
 
 

@@ -25,10 +25,10 @@ def divergences(tab):
     return [(item.locator("strong").inner_text(), item.locator("span + code").all_inner_texts()) for item in items]
 
 
-def compare(tab, verdict):
+def compare(tab, summary):
     tab.open("consistency")
     follow(tab, "input[value='Compare the rows of all nodes']")
-    tab.wait_for_text(".rl-health", verdict)
+    tab.wait_for_text(".rl-health", summary)
 
 
 def test_a_repair_is_followed_from_the_divergence_to_the_green_page(site, open_tab, tmp_path):
@@ -52,7 +52,7 @@ def test_a_repair_is_followed_from_the_divergence_to_the_green_page(site, open_t
         raw.execute("UPDATE bank_account SET balance = 7 WHERE name = 'Ada'")
     compare(tab, f"The data on {name} differs")
     site.leader.shell("from demo_site.bank.commands import pay_in; pay_in.propose(name='Ada', amount=1)")
-    site.wait_for(lambda found: name in found[other.node_id]["differing_peers"], 60, "a peer knows the verdict")
+    site.wait_for(lambda found: name in found[other.node_id]["differing_peers"], 60, "a peer knows of the divergence")
     site.wait_for(lambda found: "diverged" in found[other.node_id]["differing_peers"][name], 60, "it is the node's own")
     check_every_page("diverged", [STOP, REPAIR, RUN], "diverged")
 

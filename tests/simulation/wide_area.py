@@ -2,7 +2,8 @@
 
     python -m tests.simulation.wide_area --seeds 0-999
 
-Each seed places the regions anew. The settings are those that docs/howto/wide-area.md gives for the longest round trip.
+Each seed places the regions differently.
+The settings are those that docs/howto/wide-area.md gives for the longest round trip.
 """
 
 import argparse

@@ -104,7 +104,7 @@ class ReleaseWatch(Component):
         """Return the seconds until the next check.
 
         While a restart is pending, the interval is random, so that the nodes that wait for their turn do not retry in
-        lockstep. It also grows as the wait goes on.
+        lockstep. It also grows as the wait continues.
         """
         if self._turns.stage is not Stage.PENDING:
             return POLL_INTERVAL

@@ -9,15 +9,15 @@ LIKELY_CAUSE: Final = (
     "by hand or, on SQLite, by a process that runs with Django's own ENGINE, as when a uwsgi.ini or a service file "
     "sets another DJANGO_SETTINGS_MODULE"
 )
-# A node's own verdict begins with DIVERGED, and ends with CONSEQUENCE and the steps of the repair. The node stores the
-# whole text, and its peers pass it on as they have received it.
+# A diverged node's message begins with DIVERGED, and ends with CONSEQUENCE and the steps of the repair. The node stores
+# the whole text, and its peers pass it on as they have received it.
 DIVERGED: Final = "this node's database has diverged"
 CONSEQUENCE: Final = "It refuses linearizable reads and proposals"
 
 
-def finding_of(verdict: str) -> str:
-    """Return a node's verdict without the steps of the repair, some of which may have been taken since."""
-    return verdict.partition(f". {CONSEQUENCE}")[0]
+def finding_of(message: str) -> str:
+    """Return a diverged node's message without the steps of the repair, some of which may have been taken since."""
+    return message.partition(f". {CONSEQUENCE}")[0]
 
 
 class DifferingRow(msgspec.Struct, frozen=True):

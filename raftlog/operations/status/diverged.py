@@ -1,7 +1,7 @@
 """Reports a divergence once, under the node that has diverged, with the steps of the repair that remain.
 
-A running node knows best whether it has diverged. While it is stopped, only its peers remember. They go on remembering
-until they have compared with its new database, so a verdict that the node itself no longer reports is ignored.
+A running node knows best whether it has diverged. While it is stopped, only its peers remember. They keep its message
+until they have compared with its new database, so a message that the node itself no longer reports is ignored.
 """
 
 from typing import Final
@@ -28,15 +28,15 @@ def with_divergence(found: list[Found], row: MemberReport, report: ClusterReport
     if any(each.name == ProblemCode.DIVERGED for each in found):
         return [_without_repeated_steps(each) for each in found if each.name not in _CONSEQUENCES]
     texts = _said_by_peers(row, report)
-    verdict = next((text for text in texts if text.startswith(DIVERGED)), "")
-    if verdict and not row.reachable:
-        diverged = describe_condition(ProblemCode.DIVERGED.value, row.node_id, detail=finding_of(verdict))
+    message = next((text for text in texts if text.startswith(DIVERGED)), "")
+    if message and not row.reachable:
+        diverged = describe_condition(ProblemCode.DIVERGED.value, row.node_id, detail=finding_of(message))
         others = [each for each in found if each.name != "unreachable"]
         if others == found:  # it may be running, out of this host's reach
             return [*others, diverged]
         steps = [step for step in diverged.steps if step["run"] != STOP]
         return [*others, replace(diverged, advice=_WHILE_STOPPED, steps=steps)]
-    if texts and not verdict:
+    if texts and not message:
         return [*found, describe_condition(WarningCode.MAY_DIFFER.value, row.node_id, detail=texts[0])]
     return found
 
